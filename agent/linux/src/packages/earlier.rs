@@ -79,7 +79,8 @@ impl Earlier<'_> {
         }
     }
 
-    /// Durably keeps an installed build. `rpm` is `None` for apt.
+    /// Durably keeps an installed build. `rpm` is `None` for apt. If the build cannot be had, the file
+    /// that was kept before stays.
     pub(super) async fn keep(
         &self,
         name: &str,
@@ -90,36 +91,47 @@ impl Earlier<'_> {
         if self.build(name, version).await.is_some() {
             return Ok(());
         }
-        let (files, folder) = (&self.0.files, self.folder(name));
-        let unkept = |why| HostError::Malformed {
-            what: format!("cannot keep {name} {version} for the way back"),
-            why,
-        };
-        folder.renew()?;
         // dnf deletes its downloads at its next transaction, so only a copy lasts.
-        let scratch = Scratch::new(folder.path().join("download"))?;
-        let save = match rpm {
-            Some(rpm) => rpm.downloading(rpm.exact(name, version, true), scratch.path().as_str()),
-            None => argv::apt_save(&format!("{name}={version}"), scratch.path().as_str()),
-        };
-        let found = match self.0.commands.run_undisturbing(&format!("liftlock-keep-{name}"), &save, DOWNLOAD, lines).await {
-Ok(()) => files.files_below(scratch.path()).await?.first().map(|file| scratch.path().join(file)),
-Err(error) => Some(self.in_apts_cache(name, version).await?.ok_or_else(|| {
-unkept(format!(
-"{error}. Hint: Add a repository that has this build. Hint: With apt, you can instead run \
-                     `dpkg-repack {name}` in {APT_ARCHIVES}"
-))
-})?),
-};
-        let found = found.ok_or_else(|| unkept("the download has left no file".to_owned()))?;
+        let scratch = Scratch::new(self.0.layout.state_dir.join(format!("download-{name}")))?;
+        let found = self.download(name, version, rpm, &scratch, lines).await?;
+        let (files, folder) = (&self.0.files, self.folder(name));
+        folder.renew()?;
         let file = folder.path().join(found.file_name().unwrap_or(name));
         let sha256 = files.take(&found, &file).await?.map(|copy| copy.sha256);
-        drop(scratch);
         folder.write(
             RECORD,
             &serde_json::json!(Record { version: version.to_owned(), file, sha256 }).to_string(),
         )?;
         files.make_durable(folder.path()).await
+    }
+
+    /// Gets the file of an installed build, and returns its path.
+    async fn download(
+        &self,
+        name: &str,
+        version: &str,
+        rpm: Option<&dyn RpmCommands>,
+        into: &Scratch,
+        lines: &dyn Lines,
+    ) -> HostResult<Utf8PathBuf> {
+        let (unit, folder) = (format!("liftlock-keep-{name}"), into.path());
+        let save = match rpm {
+            Some(rpm) => rpm.downloading(rpm.exact(name, version, true), folder.as_str()),
+            None => argv::apt_save(&format!("{name}={version}"), folder.as_str()),
+        };
+        let ended = self.0.commands.run_undisturbing(&unit, &save, DOWNLOAD, lines).await;
+        let found = match ended {
+            Ok(()) => self.0.files.files_below(folder).await?.first().map(|file| folder.join(file)),
+            Err(_) => self.in_apts_cache(name, version).await?,
+        };
+        let cause = ended.map_or_else(|error| error.to_string(), |()| "the download has left no file".into());
+        found.ok_or_else(|| HostError::Malformed {
+            what: format!("cannot keep {name} {version} for the way back"),
+            why: format!(
+                "{cause}. Hint: Add a repository that has this build. Hint: With apt, you can instead run \
+                 `dpkg-repack {name}` in {APT_ARCHIVES}"
+            ),
+        })
     }
 
     /// Debian's repositories drop a build as soon as it has a successor, but apt's cache may have it.

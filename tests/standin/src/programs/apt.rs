@@ -34,7 +34,8 @@ pub(super) fn get(call: &Call) -> Result<()> {
     match operands.split_first() {
         Some((&"update", _)) => update(call),
         Some((&"install", packages)) => install(call, packages),
-        Some((&"download", packages)) => print_uris(call, packages),
+        Some((&"download", packages)) if call.has(&["--print-uris"]) => print_uris(call, packages),
+        Some((&"download", packages)) => save(call, packages),
         _ => Err(failed(&format!("Invalid operation {}", operands.first().unwrap_or(&"")))),
     }
 }
@@ -228,6 +229,18 @@ fn download(call: &Call, changed: &[(Package, String)]) -> Result<()> {
             fs::copy(repository.join(&name), archives.join(&name))
                 .with_context(|| format!("cannot fetch {name}"))?;
         }
+    }
+    Ok(())
+}
+
+/// Copies packages to the working directory, whether they are installed or not.
+fn save(call: &Call, packages: &[&str]) -> Result<()> {
+    let repository = call.node.facts()?.repository;
+    for (name, version) in selected(call, packages)? {
+        let archive = archive_name(&name, &version);
+        out(format_args!("Get:1 {REPOSITORY} ./ {name} {version}"));
+        fs::copy(repository.join(&archive), &archive)
+            .map_err(|_| failed(&format!("Failed to fetch {REPOSITORY}/{archive}  404  Not Found")))?;
     }
     Ok(())
 }

@@ -5,6 +5,7 @@
 #![expect(clippy::disallowed_methods, reason = "tests use the node's files directly")]
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
 
+mod earlier_packages;
 mod protected_paths;
 
 use std::fs;
@@ -478,7 +479,8 @@ async fn list_of_images_comes_from_the_downloaded_kubeadm() {
         let images = host.packages.images_of(TARGET).await.unwrap();
         assert!(images.iter().any(|image| image.ends_with("/kube-apiserver:v1.31.2")), "{images:?}");
         let left = host.files.list(&host.layout.state_dir).await.unwrap();
-        assert_eq!(left, ["run"], "the scratch folder is removed");
+        let kept = ["earlier-kubeadm", "earlier-kubectl", "earlier-kubelet", "run"];
+        assert_eq!(left, kept, "the scratch folders are removed");
     }
 }
 
