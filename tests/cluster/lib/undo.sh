@@ -36,3 +36,21 @@ is_undone() {
       die "etcd on $node does not have the minor version of $own"
   done
 }
+
+# newer_object: creates an object of a kind that 1.33 serves and 1.32 does not
+newer_object() {
+  kubectl_ create --filename - << 'OBJECT'
+apiVersion: networking.k8s.io/v1
+kind: ServiceCIDR
+metadata: {name: more-addresses}
+spec: {cidrs: [10.200.0.0/24]}
+OBJECT
+}
+
+# refuses_by_name COMMAND...: dies unless the command refuses because of `newer_object`
+refuses_by_name() {
+  local said status=0
+  said=$("$@" 2>&1) || status=$?
+  echo "$said"
+  [[ $status == 3 && $said == *servicecidrs*more-addresses* && $said != *ipaddresses* && $said != *kubernetes,* ]] || die "$* has not refused because of the ServiceCIDR"
+}

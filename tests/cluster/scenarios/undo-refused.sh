@@ -8,23 +8,10 @@ before() {
   unmanaged_pod w1
 }
 
-# refuses_by_name COMMAND...
-refuses_by_name() {
-  local said status=0
-  said=$("$@" 2>&1) || status=$?
-  echo "$said"
-  [[ $status == 3 && $said == *servicecidrs*more-addresses* && $said != *ipaddresses* && $said != *kubernetes,* ]] || die "$* has not refused because of the ServiceCIDR"
-}
-
 after() {
   local node
   day_after
-  kubectl_ create --filename - << 'OBJECT'
-apiVersion: networking.k8s.io/v1
-kind: ServiceCIDR
-metadata: {name: more-addresses}
-spec: {cidrs: [10.200.0.0/24]}
-OBJECT
+  newer_object
   refuses_by_name liftlock rollback --cluster
   liftlock abort
   refuses_by_name with_consent undo
