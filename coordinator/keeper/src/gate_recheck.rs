@@ -214,8 +214,7 @@ impl State {
                 .held_in_replacement(report, rollout, first, membership, by_health)
                 .map_or(Ok(1), Err);
         }
-        let situation =
-            Situation::new(report, rollout.plan.to_version).excusing(&rollout.unavailable_workers());
+        let situation = Situation::new(report, rollout.plan.to_version).excusing(&rollout.excused_nodes());
         let mut budget = rollout.budget_of(first, &situation);
         let mut by_own_state = |planned: &PlannedNode| {
             Hold::by_files(rollout, planned, report)

@@ -118,8 +118,10 @@ pub(super) fn risks(plan: &Plan) -> Vec<String> {
         }),
         policy.plain_drain.then(|| "Drains evict all pods of a workload at once".to_owned()),
         policy.new_pod_first.then(|| "A Deployment with one replica gets its new pod first".to_owned()),
-        listed_if_any(undrained.map(|node| &node.name))
-            .map(|nodes| format!("Upgraded without a drain: {nodes}")),
+        listed_if_any(undrained.map(|node| &node.name)).map(|nodes| match policy.undoes {
+            Some(_) => format!("Downgraded without a drain, also if not Ready: {nodes}"),
+            None => format!("Upgraded without a drain: {nodes}"),
+        }),
         in_full(&policy.ignore_preflight_errors).map(|checks| format!("Ignored preflight checks: {checks}")),
         in_full(&policy.accepted).map(|gates| format!("Accepted gates: {gates}")),
     ];

@@ -335,7 +335,8 @@ impl DrainForecastInput {
         let taints = spec
             .taints
             .into_iter()
-            .filter(Taint::needs_toleration)
+            // `schedulable` says that the node is not Ready, and an undo may change that.
+            .filter(|taint| taint.needs_toleration() && !taint.marks_unready_node())
             .map(|taint| self.intern_taint(taint))
             .collect();
         let room = v1::NodeRoom {

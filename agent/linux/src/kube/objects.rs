@@ -146,6 +146,11 @@ impl Taint {
     pub(super) fn needs_toleration(&self) -> bool {
         self.key != CORDON_TAINT && matches!(self.effect.as_str(), "NoSchedule" | "NoExecute")
     }
+
+    /// Whether Kubernetes gives this taint to every Node that is not Ready.
+    pub(super) fn marks_unready_node(&self) -> bool {
+        matches!(self.key.as_str(), "node.kubernetes.io/not-ready" | "node.kubernetes.io/unreachable")
+    }
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]

@@ -106,6 +106,7 @@ fn all_but_updates_can_be_rolled_back() {
     updated.reported("the updates of w1's system stay");
 }
 
+// Invariant: MAINT-1
 #[test]
 fn runtime_that_does_not_work_goes_back_also_after_a_crash_at_each_point() {
     for (flaw, cause) in [(Flaw::NoCri, "unknown service"), (Flaw::NoPods, "cannot start a pod")] {
@@ -177,6 +178,7 @@ fn reboot_is_needed_if_the_system_asks_or_has_a_new_kernel() {
     }
 }
 
+// Invariant: MAINT-2
 #[test]
 fn etcd_keeps_running_if_another_member_has_failed_during_the_lease() {
     for step in ["reboot", "renew-certificates"] {

@@ -28,6 +28,7 @@ use crate::plan::gates;
 use crate::plan::membership::Membership;
 use crate::plan::path::Path;
 use crate::plan::refusal::Refusal;
+use crate::plan::undo;
 
 mod crowding;
 mod free_tree;
@@ -326,6 +327,10 @@ pub fn forecast(path: &Path, workloads: &Workloads) -> Forecast {
 fn raised_in_place<'a>(simulation: &mut Simulation<'a>, plan: &'a Plan) -> Vec<(&'a NodeName, DrainFinding)> {
     let mut all = Vec::new();
     simulation.avoid(&BTreeSet::new());
+    // No drain starts before these nodes are Ready.
+    for node in undo::undrained(plan) {
+        simulation.scheduler.set_open(node, true);
+    }
     for (number, batch) in batches(plan).into_iter().enumerate() {
         let drains = batch
             .iter()

@@ -28,7 +28,7 @@ pub struct Candidate<'a> {
     /// Whether the plan leaves this node at its current version.
     pub spared: bool,
     /// Whether the gates ignore the state of this node. They ignore it if the rollout itself may
-    /// have made the node unavailable.
+    /// have made the node unavailable, or if an undo may mend it.
     pub excused: bool,
     node: &'a NodeReport,
 }
@@ -60,8 +60,7 @@ impl<'a> Situation<'a> {
         Self { changes_all: true, ..self.sparing(spared) }
     }
 
-    /// Makes the gates ignore the state of these nodes, because the rollout itself may have made
-    /// them unavailable.
+    /// Makes the gates ignore the state of these nodes.
     #[must_use]
     pub fn excusing(mut self, away: &BTreeSet<NodeName>) -> Self {
         for name in away {

@@ -3,11 +3,15 @@
 //! An undo restores no backup, so everything that was written since stays. It is a path whose stops
 //! follow the version skew policy backwards: nothing is ever newer than an API server that it uses.
 //! Each stop has only the nodes that still need it, so an aborted undo can be planned again.
+//!
+//! The newer kubelet may be the very reason why a node is not Ready. So such a node goes first, and
+//! without a drain, because only a working kubelet ends pods.
 
 use std::collections::BTreeSet;
 
 use liftlock_proto::argv::SKIP_PHASES_MIN_MINOR;
 use liftlock_proto::etcd_release::EtcdRelease;
+use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{Plan, PlannedNode, Policy, Role};
 use liftlock_proto::step::Step;
 use liftlock_proto::version::KubernetesVersion;
@@ -16,7 +20,7 @@ use crate::cluster::{ClusterReport, ControlPlaneReport};
 use crate::plan::catalogue::Catalogue;
 use crate::plan::gates::{self, Causes};
 use crate::plan::planning::{fitted, in_order, planned_node, policy_rules, seal};
-use crate::plan::pools::Arrangement;
+use crate::plan::pools::{Arrangement, pool_of};
 use crate::plan::refusal::Refusal;
 use crate::plan::sequence::{back_up, drain, prepare, prepare_etcd};
 use crate::plan::situation::{Candidate, Situation};
@@ -70,6 +74,16 @@ impl Stage {
 /// Whether an undo can lead from one version to the other: back by at most one minor version.
 pub fn is_possible(from: KubernetesVersion, to: KubernetesVersion) -> bool {
     to < from && from.minor <= to.minor.saturating_add(1)
+}
+
+/// The first nodes of an undo, whose kubelets go back without a drain. They need not be Ready.
+pub fn undrained(plan: &Plan) -> impl Iterator<Item = &NodeName> {
+    let is_undrained = |planned: &&PlannedNode| {
+        plan.policy.undoes.is_some()
+            && planned.steps.iter().any(|step| matches!(step, Step::InstallKubelet { .. }))
+            && !planned.steps.iter().any(|step| matches!(step, Step::Drain { .. }))
+    };
+    plan.nodes.iter().take_while(is_undrained).map(|planned| &planned.name)
 }
 
 /// The steps of an undo, for each kind of node.
@@ -166,8 +180,11 @@ pub(super) fn stops(
         let nodes = everybody.nodes().filter(|node| !stages.iter().any(|stage| undo.needs(*stage, node)));
         nodes.map(|node| node.name.clone()).collect()
     };
+    let unready = everybody.nodes().filter(|node| undo.may_mend(node)).map(|node| node.name.clone());
+    let unready = unready.collect();
     let situation = |stages: &[Stage]| {
-        Situation::new(report, to).with_catalogue(catalogue).changing_all_but(&untouched(stages))
+        let situation = Situation::new(report, to).with_catalogue(catalogue);
+        situation.changing_all_but(&untouched(stages)).excusing(&unready)
     };
     let refusals = undo.refusals(&situation(&Stage::ALL));
     if !refusals.is_empty() {
@@ -191,6 +208,13 @@ impl Undo<'_> {
     fn has_newer_kubelet(&self, node: &Candidate<'_>) -> bool {
         node.kubelet_version().max(node.agent().and_then(|agent| agent.findings.installed_kubelet))
             > Some(self.sequence.to)
+    }
+
+    /// Whether the node is not Ready, and the earlier kubelet may change that.
+    fn may_mend(&self, node: &Candidate<'_>) -> bool {
+        node.object().is_some_and(|object| !object.ready)
+            && node.agent().is_some()
+            && self.has_newer_kubelet(node)
     }
 
     fn needs(&self, stage: Stage, node: &Candidate<'_>) -> bool {
@@ -278,19 +302,26 @@ impl Undo<'_> {
                 }
                 _ => (prepare(role, to), sequence.control_plane(role, position, control_planes.len())),
             };
-            let steps = fitted(steps, node, self.cluster, &arrangement, policy);
+            let mut steps = fitted(steps, node, self.cluster, &arrangement, policy);
+            steps.retain(|step| !(node.excused && matches!(step, Step::Drain { .. })));
             PlannedNode {
-                place: arrangement.place(node.name),
+                // A node that is down already must not wait for its pool's budget, or count as a canary.
+                place: arrangement.place(node.name).filter(|_| !node.excused),
                 ..planned_node(node.name, node.agent(), role, to, prepare, steps)
             }
         };
         let mut planned: Vec<_> =
             workers.iter().enumerate().chain(control_planes.iter().enumerate()).map(plan).collect();
-        if stage == Stage::ControlPlanes {
-            addons::append(situation, &mut planned);
+        match stage {
+            Stage::Kubelets => {
+                planned.sort_by_key(|planned| situation.node(&planned.name).is_none_or(|node| !node.excused));
+            }
+            Stage::ControlPlanes => addons::append(situation, &mut planned),
+            Stage::Etcd => {}
         }
         hook_steps::insert(&mut planned, policy, from, to);
-        let pools = if workers.is_empty() { Vec::new() } else { arrangement.pools };
+        let mut pools = arrangement.pools;
+        pools.retain(|pool| planned.iter().any(|planned| pool_of(planned) == Some(&pool.name)));
         (!planned.is_empty()).then(|| seal(from, to, planned, policy, pools))
     }
 }

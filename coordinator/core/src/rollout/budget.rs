@@ -24,6 +24,7 @@ use super::Kind;
 use crate::lists::listed;
 use crate::plan::pools::{Selectors, pool_of};
 use crate::plan::situation::Situation;
+use crate::plan::undo;
 use crate::rollout::{NodeState, Phase, Rollout};
 
 /// Why no further node can get a lease now.
@@ -370,11 +371,13 @@ impl Rollout {
         (done && goes_on).then(|| pool.name.clone())
     }
 
-    /// The workers that may be unavailable because of this rollout. The gates ignore the state of
-    /// these workers.
-    pub fn unavailable_workers(&self) -> BTreeSet<NodeName> {
+    /// The nodes whose state the gates ignore: workers that may be unavailable because of this
+    /// rollout, and nodes that an undo has yet to mend.
+    pub fn excused_nodes(&self) -> BTreeSet<NodeName> {
         let away = self.nodes_that_are(Kind::UNAVAILABLE).filter(|(planned, _)| planned.place.is_some());
-        away.map(|(planned, _)| planned.name.clone()).collect()
+        let is_mended = |node: &&NodeName| matches!(self.node(node), Some((_, NodeState::Raised { .. })));
+        let to_mend = undo::undrained(&self.plan).filter(|node| !is_mended(node));
+        away.map(|(planned, _)| &planned.name).chain(to_mend).cloned().collect()
     }
 
     /// How much of its `maxUnavailable` the pool of this worker uses. Every cordoned or unready worker

@@ -105,7 +105,7 @@ impl Rollout {
         // A machine that has left keeps its Node until the end of the plan.
         let left = self.plan.membership().into_iter().flat_map(|_| self.nodes_that_are(Kind::STARTED));
         let left = left.filter(|(planned, _)| planned.part() == Part::Leave);
-        let mut away = self.unavailable_workers();
+        let mut away = self.excused_nodes();
         away.extend(left.map(|(planned, _)| planned.name.clone()));
         let away = away.len().try_into().unwrap_or(u32::MAX);
         // A plain drain does not wait for the pods that it has evicted.

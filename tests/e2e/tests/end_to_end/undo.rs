@@ -77,3 +77,15 @@ async fn node_that_has_joined_since_goes_back_too() {
         assert_eq!(fleet.cluster.kubelet_version(node), FROM.to_string(), "{node}");
     }
 }
+
+#[tokio::test]
+async fn workers_that_are_not_ready_go_back_first_and_without_a_drain() {
+    let fleet = Fleet::start(&Shape::new(1, 3)).await.unwrap();
+    run(&fleet, &APPLY[..5]).await;
+    for node in ["w2", "w3"] {
+        fleet.cluster.set_ready(node, false);
+    }
+    let undo = [&UNDO[..], &["--max-unavailable", "1"]].concat();
+    run(&fleet, &undo).await.must_contain(&["without a drain, also if not Ready: w2, w3"]);
+    is_back_at(&fleet, FROM);
+}

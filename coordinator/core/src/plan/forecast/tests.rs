@@ -88,6 +88,18 @@ fn disruption_budget_that_allows_no_evictions_blocks_every_drain() {
     }
 }
 
+#[test]
+fn node_that_an_undo_mends_first_takes_the_pods_of_later_drains() {
+    let pods = PodGroup { budgets: vec![0], ..shop(&["w1", "w1"]) };
+    let mut workloads = on_two_workers(vec![budget(2, 1)], vec![pods]);
+    workloads.nodes.get_mut(&node("w2")).unwrap().schedulable = false;
+    let mut path = path(&["w2", "w1"]);
+    path.first.nodes[0].steps = vec![Step::InstallKubelet { version: TO }];
+    assert!(forecast(&path, &workloads).findings.iter().any(|finding| finding.what.halts()));
+    path.first.policy.undoes = Some(TO);
+    assert_eq!(met(&path, &workloads), []);
+}
+
 /// The steps that make the forecast drain a node and open it again.
 fn steps(on_blocked: OnBlocked) -> Vec<Step> {
     let drain = Step::Drain {

@@ -61,8 +61,12 @@ pub(super) static DRAIN_ONLY_NODE: Gate = Gate {
 };
 
 fn drain_without_takers(situation: &Situation<'_>, policy: &Policy) -> Option<Finding> {
-    let is_drained = |node: &Candidate<'_>| situation.raises(node) && !policy.skips_drain(node.name);
-    let mut takers = situation.nodes().filter(|node| node.object().is_some_and(NodeObject::takes_pods));
+    let is_drained =
+        |node: &Candidate<'_>| situation.raises(node) && !node.excused && !policy.skips_drain(node.name);
+    // An undo mends an excused worker before its first drain.
+    let is_mended = |node: &Candidate<'_>| node.excused && !node.control_plane();
+    let mut takers =
+        situation.nodes().filter(|node| is_mended(node) || node.object().is_some_and(NodeObject::takes_pods));
     match (takers.next(), takers.next()) {
         (Some(only), None) if is_drained(only) => {
             let cordoned =

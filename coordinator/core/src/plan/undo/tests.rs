@@ -15,6 +15,7 @@ fn stages(path: &Path) -> Vec<(Stage, String)> {
     path.plans().map(|plan| (Stage::of(plan).unwrap(), order(plan).join(" "))).collect()
 }
 
+// Invariant: UNDO-1
 #[test]
 fn all_kubelets_go_back_before_the_first_api_server_and_etcd_comes_last() {
     let (mut report, policy) = upgraded_to(34);
@@ -51,6 +52,30 @@ fn worker_that_an_aborted_upgrade_gave_only_kubeadm_is_not_drained() {
     let path = make_path(&report, version(32), &policy, &OPEN).unwrap();
     assert_eq!(order(&path.first), ["w1", "cp1", "cp2", "cp3"]);
     assert!(path.first.nodes[0].steps.iter().all(|step| step.name() != "drain"));
+}
+
+#[test]
+fn nodes_that_are_not_ready_go_first_and_alone_without_a_drain() {
+    let (mut report, mut policy) = upgraded_to(33);
+    policy.workers.max_unavailable = Some("1".parse().unwrap());
+    for node in ["w2", "cp3"] {
+        report.object_mut(node).ready = false;
+    }
+    let path = make_path(&report, version(32), &policy, &OPEN).unwrap();
+    assert_eq!(order(&path.first), ["w2", "cp3", "w1", "cp1", "cp2"]);
+    assert_eq!(undrained(&path.first).map(NodeName::as_str).collect::<Vec<_>>(), ["w2", "cp3"]);
+    let pooled = path.first.nodes.iter().filter(|planned| planned.place.is_some());
+    assert_eq!(pooled.map(|planned| planned.name.as_str()).collect::<Vec<_>>(), ["w1"]);
+
+    for node in ["cp1", "cp2", "cp3", "w1", "w2"] {
+        report.object_mut(node).kubelet_version = Some(version(32));
+    }
+    let refusals = make_stop(&report, version(32), None, &policy, &OPEN).unwrap_err();
+    assert_eq!(rules(&refusals), ["node-not-ready"], "the earlier kubelet has not mended them");
+    for node in ["w2", "cp3"] {
+        report.object_mut(node).ready = true;
+    }
+    assert_eq!(make_stop(&report, version(32), None, &policy, &OPEN).unwrap(), path.onward[0]);
 }
 
 #[test]
