@@ -43,6 +43,9 @@ pub trait Sandbox: Send + Sync {
     /// Sends a request to a server in the sandbox, with the credentials of admin.conf. The objects
     /// of a list have only their metadata if `only_metadata` is set.
     async fn get(&self, server: &str, path: &str, only_metadata: bool) -> HostResult<Result<Value, Denial>>;
+    /// The object that an API server in the sandbox would create at `path`. It stores nothing.
+    async fn try_create(&self, server: &str, path: &str, object: &Value)
+    -> HostResult<Result<Value, Denial>>;
 }
 
 /// A program to run in a sandbox.

@@ -1,10 +1,13 @@
 //! Finds the fields that today's API server shows, and an earlier one does not. The earlier server
-//! drops such a field when it next writes the object. No value is kept, because it may be a secret.
+//! drops such a field when it next writes the object. No value is reported, because it may be a secret.
+//!
+//! A field whose feature gate is off in the earlier server is harder to see. It stays in a stored
+//! workload, but the server drops it from every new object, and so from the workload's next pod.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// The paths of an object's fields, such as `spec.containers[].image`.
 type Shape = BTreeSet<String>;
@@ -28,17 +31,50 @@ impl Earlier {
     /// The outermost fields of today's object that the earlier server lacks. Empty if the object has
     /// changed since the copy was made.
     pub(crate) fn dropped_from(&self, today: &Value) -> Vec<String> {
-        let Some(earlier) = self.by_edition.get(&edition(today)) else { return Vec::new() };
-        let mut dropped = Vec::new();
-        visit(today, "", &mut |path| {
-            let is_known = earlier.contains(path);
-            if !is_known && !dropped.iter().any(|other| other == path) {
-                dropped.push(path.to_owned());
-            }
-            is_known
-        });
-        dropped
+        self.by_edition.get(&edition(today)).map(|earlier| beyond(earlier, today)).unwrap_or_default()
     }
+}
+
+/// One sample for each shape that the workloads of a kind have.
+#[derive(Default)]
+pub(crate) struct Samples(BTreeMap<Shape, Sample>);
+
+/// A copy of a workload that a server can create.
+pub(crate) struct Sample {
+    pub(crate) object: Value,
+    /// The workloads that have the same fields.
+    pub(crate) names: Vec<String>,
+}
+
+impl Samples {
+    pub(crate) fn add(&mut self, workload: &Value, name: String) {
+        let object = json!({"metadata": {"name": "liftlock-trial"}, "spec": workload["spec"]});
+        self.0.entry(shape(&object)).or_insert(Sample { object, names: Vec::new() }).names.push(name);
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Sample> {
+        self.0.values()
+    }
+}
+
+impl Sample {
+    /// The outermost fields that a server has left out when it created this sample.
+    pub(crate) fn dropped_in(&self, created: &Value) -> Vec<String> {
+        beyond(&shape(created), &self.object)
+    }
+}
+
+/// The outermost fields of an object that are not in the shape.
+fn beyond(shape: &Shape, object: &Value) -> Vec<String> {
+    let mut fields = Vec::new();
+    visit(object, "", &mut |path| {
+        let is_known = shape.contains(path);
+        if !is_known && !fields.iter().any(|other| other == path) {
+            fields.push(path.to_owned());
+        }
+        is_known
+    });
+    fields
 }
 
 /// Equal for two views of an object unless more than its status has changed between them.
@@ -75,9 +111,20 @@ fn visit(value: &Value, path: &str, enter: &mut impl FnMut(&str) -> bool) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
+
+    #[test]
+    fn workloads_with_the_same_fields_share_one_sample() {
+        let workload = |context: Value| json!({"metadata": {"uid": "a"}, "spec": {"context": context}});
+        let mut samples = Samples::default();
+        samples.add(&workload(json!({"policy": "Strict"})), "a".to_owned());
+        samples.add(&workload(json!({})), "b".to_owned());
+        samples.add(&workload(json!({"policy": "Merge"})), "c".to_owned());
+        let created = workload(json!({"default": 1}));
+        let found = samples.iter().map(|sample| (sample.names.join(" "), sample.dropped_in(&created)));
+        let expected = [("b".to_owned(), vec![]), ("a c".to_owned(), vec!["spec.context.policy".to_owned()])];
+        assert_eq!(found.collect::<Vec<_>>(), expected);
+    }
 
     #[test]
     fn only_the_outermost_unknown_field_of_an_unchanged_object_is_named() {

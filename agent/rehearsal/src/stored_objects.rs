@@ -1,6 +1,6 @@
 //! Lets the API server in the sandbox read every stored object.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use liftlock_agent_host::HostResult;
 use liftlock_agent_host::sandbox::Denial;
@@ -8,7 +8,7 @@ use liftlock_proto::rehearsal::STORED_OBJECTS;
 use liftlock_proto::v1::{RehearsalCheck, RehearsalVerdict};
 use serde_json::Value;
 
-use crate::dropped_fields::Earlier;
+use crate::dropped_fields::{Earlier, Samples};
 use crate::servers::API;
 use crate::stage::{Stage, not_rehearsed, passed};
 
@@ -23,6 +23,9 @@ const MAX_NAMES: usize = 20;
 
 /// A server's message about one kind is cut after this many characters.
 const MAX_WHY_CHARS: usize = 400;
+
+/// The kinds from whose templates new pods come.
+const WORKLOADS: [&str; 4] = ["cronjobs.batch", "daemonsets.apps", "deployments.apps", "statefulsets.apps"];
 
 /// The paths under which a server offers each kind, by a name such as `deployments.apps`.
 type Kinds = BTreeMap<String, Vec<String>>;
@@ -110,21 +113,32 @@ async fn compare(
 ) -> HostResult<Result<usize, Denial>> {
     let mut earlier = Earlier::default();
     let read = read_at(stage, path, Some(&mut earlier)).await?;
-    let mut dropped = BTreeMap::<String, Vec<String>>::new();
+    let (mut dropped, mut samples) = (BTreeMap::<String, BTreeSet<String>>::new(), Samples::default());
     let mut note = |object: Value| {
         for field in earlier.dropped_from(&object) {
-            dropped.entry(field).or_default().push(name_of(&object));
+            dropped.entry(field).or_default().insert(name_of(&object));
+        }
+        if WORKLOADS.contains(&kind) {
+            samples.add(&object, name_of(&object));
         }
         true
     };
     if read.as_ref().is_ok_and(|count| *count > 0) {
         stage.host.objects.scan(path, &mut note).await?;
     }
-    refused.extend(
-        dropped
-            .iter()
-            .map(|(field, names)| format!("{kind} would lose the field {field} ({})", some_of(names, ", "))),
-    );
+    let (version, plural) = path.rsplit_once('/').unwrap_or_default();
+    let in_namespace = format!("{version}/namespaces/default/{plural}");
+    for sample in samples.iter() {
+        // A quota or a stricter rule for new objects can refuse a sample. That shows no loss.
+        if let Ok(created) = stage.sandbox.try_create(API, &in_namespace, &sample.object).await? {
+            for field in sample.dropped_in(&created) {
+                dropped.entry(field).or_default().extend(sample.names.iter().cloned());
+            }
+        }
+    }
+    refused.extend(dropped.into_iter().map(|(field, names)| {
+        format!("{kind} would lose the field {field} ({})", some_of(&Vec::from_iter(names), ", "))
+    }));
     Ok(read)
 }
 

@@ -116,6 +116,10 @@ impl Sandbox for Script {
             })
         }))
     }
+
+    async fn try_create(&self, _: &str, _: &str, object: &Value) -> HostResult<Result<Value, Denial>> {
+        Ok(Ok(object.clone()))
+    }
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "every caller needs an option")]

@@ -37,20 +37,36 @@ is_undone() {
   done
 }
 
-# newer_object: creates an object of a kind that 1.33 serves and 1.32 does not
-newer_object() {
+# newer_objects: creates an object of a kind that 1.32 does not serve, and a Deployment with a field
+# whose feature gate is off in 1.32
+newer_objects() {
   kubectl_ create --filename - << 'OBJECT'
 apiVersion: networking.k8s.io/v1
 kind: ServiceCIDR
 metadata: {name: more-addresses}
 spec: {cidrs: [10.200.0.0/24]}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: strict}
+spec:
+  replicas: 0
+  selector: {matchLabels: {app: strict}}
+  template:
+    metadata: {labels: {app: strict}}
+    spec:
+      securityContext: {supplementalGroupsPolicy: Strict}
+      containers: [{name: app, image: liftlock.test/app:1}]
 OBJECT
 }
 
-# refuses_by_name COMMAND...: dies unless the command refuses because of `newer_object`
+newer_objects_remove() { kubectl_ delete servicecidr/more-addresses deployment/strict; }
+
+# refuses_by_name COMMAND...: dies unless the command refuses because of `newer_objects`
 refuses_by_name() {
   local said status=0
   said=$("$@" 2>&1) || status=$?
   echo "$said"
   [[ $status == 3 && $said == *servicecidrs*more-addresses* && $said != *ipaddresses* && $said != *kubernetes,* ]] || die "$* has not refused because of the ServiceCIDR"
+  [[ $said == *supplementalGroupsPolicy*default/strict* ]] || die "$* has not refused because of the Deployment"
 }

@@ -5,9 +5,9 @@ CONTROL_PLANES=3 WORKERS=2 SIGNED=yes MUST_ANSWER=(api api_open api_service dns)
 after() {
   day_after
   if [ "$(minor "$FROM")" = 32 ]; then
-    newer_object
+    newer_objects
     refuses_by_name with_consent undo
-    kubectl_ delete servicecidr more-addresses
+    newer_objects_remove
   fi
   local began=$SECONDS
   with_consent undo || die "the undo has failed"

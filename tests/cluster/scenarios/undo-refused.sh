@@ -11,11 +11,11 @@ before() {
 after() {
   local node
   day_after
-  newer_object
+  newer_objects
   refuses_by_name liftlock rollback --cluster
   liftlock abort
   refuses_by_name with_consent undo
-  kubectl_ delete servicecidr more-addresses
+  newer_objects_remove
   # The nodes have kept the earlier packages, so they need no repository.
   for node in $(nodes); do on "$node" sh -c ': > /etc/apt/sources.list && apt-get clean'; done
   with_consent undo || die "the undo has failed"

@@ -48,4 +48,10 @@ enum Request {
         path: String,
         only_metadata: bool,
     },
+    TryCreate {
+        kubeconfig: Utf8PathBuf,
+        server: String,
+        path: String,
+        object: serde_json::Value,
+    },
 }

@@ -196,6 +196,16 @@ impl Sandbox for RealSandbox {
         let (kubeconfig, server, path) = (self.of.kubeconfig.clone(), server.to_owned(), path.to_owned());
         self.ask(&Request::Get { kubeconfig, server, path, only_metadata }, &[]).await
     }
+
+    async fn try_create(
+        &self,
+        server: &str,
+        path: &str,
+        object: &Value,
+    ) -> HostResult<Result<Value, Denial>> {
+        let (kubeconfig, server, path) = (self.of.kubeconfig.clone(), server.to_owned(), path.to_owned());
+        self.ask(&Request::TryCreate { kubeconfig, server, path, object: object.clone() }, &[]).await
+    }
 }
 
 #[cfg(test)]

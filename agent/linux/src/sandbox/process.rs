@@ -96,6 +96,10 @@ impl Inside {
                 let probe = self.probes.entry(server).or_insert_with_key(|at| Probe::new(kubeconfig, at));
                 json!(self.runtime.block_on(probe.get(&path, only_metadata)))
             }
+            Request::TryCreate { kubeconfig, server, path, object } => {
+                let probe = self.probes.entry(server).or_insert_with_key(|at| Probe::new(kubeconfig, at));
+                json!(self.runtime.block_on(probe.try_create(&path, &object)))
+            }
         })
     }
 
