@@ -84,6 +84,12 @@ impl Keeper {
             now_ms,
         };
         let (own, policy) = document.clone().wanted();
+        if present < own && state.saved.releases.undone.contains(&own) {
+            state.announcements.coming.push(format!(
+                "{own} was undone, so an UpgradePlan with `spec.follow` does not take it again. Hint: Set a \
+                 later `toVersion`. Hint: Or run `liftlock apply {own}`"
+            ));
+        }
         let next = follow.next(own.minor, &state.saved.releases, &now);
         if let Some((due, at_ms)) = next.filter(|(_, at_ms)| *at_ms > now_ms) {
             state.announcements.coming.push(due.announced(at_ms));

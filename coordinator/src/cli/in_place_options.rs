@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use liftlock_proto::plan::Policy;
+use liftlock_proto::plan::{OnFailure, Policy};
 use liftlock_proto::v1::Conduct;
 use liftlock_proto::workers::{Share, Workers};
 
@@ -16,7 +16,7 @@ use crate::cli::general_options::SharedArgs;
 pub(super) struct InPlaceArgs {
     /// Take the pools, hooks, windows and other settings from this `UpgradePlan`. Its version does
     /// not count. Use `-` for standard input.
-    #[arg(short, long, value_name = "FILE", conflicts_with_all = ["SharedArgs", "max_unavailable", "no_drain"])]
+    #[arg(short, long, value_name = "FILE", conflicts_with_all = ["SharedArgs", "max_unavailable", "no_drain", "on_failure"])]
     file: Option<PathBuf>,
     /// Continue even if these gates (such as api-outage) are closed.
     #[arg(long, help_heading = "Policy", value_name = "NAME,…", value_delimiter = ',')]
@@ -27,6 +27,9 @@ pub(super) struct InPlaceArgs {
     /// Do not drain these control planes, for example the only node of a cluster.
     #[arg(long, help_heading = "Policy", value_name = "NODE,…", value_delimiter = ',')]
     no_drain: Vec<String>,
+    /// What to do when a node has failed: halt, roll-back-node or roll-back-cluster.
+    #[arg(long, help_heading = "Policy", value_name = "POLICY", default_value_t)]
+    on_failure: OnFailure,
     #[command(flatten)]
     shared: SharedArgs,
 }
@@ -39,10 +42,8 @@ impl InPlaceArgs {
             (read.clone().wanted().1, document::request(read).conduct)
         } else {
             let workers = Workers { max_unavailable: self.max_unavailable, ..Workers::default() };
-            (
-                Policy { workers, no_drain: self.no_drain.clone(), ..self.shared.set_in(Policy::default()) },
-                None,
-            )
+            let (no_drain, on_failure) = (self.no_drain.clone(), self.on_failure);
+            (Policy { workers, no_drain, on_failure, ..self.shared.set_in(Policy::default()) }, None)
         };
         policy.accepted.extend(self.accept.iter().cloned());
         Ok((policy, conduct))

@@ -3,7 +3,6 @@
 use clap::Args;
 use liftlock_proto::plan::Policy;
 use liftlock_proto::v1::{self, GetRequest, MakePlanRequest, UndoOffer};
-
 use tonic::Code;
 
 use crate::cli::apply::{Planned, StartArgs};
@@ -11,7 +10,6 @@ use crate::cli::connect::Client;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::in_place_options::InPlaceArgs;
-
 use crate::cli::orders::{self, OldUndoArgs};
 use crate::cli::{CliContext, plan};
 
@@ -58,8 +56,11 @@ async fn offer(client: &mut Client) -> Result<UndoOffer, CliError> {
         Ok(rollout) => match rollout.undo_offer {
             Some(offer) => return Ok(offer),
             None if rollout.ended_at_ms == 0 => {
-                "a rollout is active. Hint: Roll it back with `liftlock rollback --cluster`. Hint: Or first \
-                 end it with `liftlock abort`"
+                return Err(CliError::Refused(
+                    "no undo can start while a rollout is active. Hint: `liftlock status` says how to continue \
+                     that rollout or roll it back. Hint: Or first end it with `liftlock abort`"
+                        .to_owned(),
+                ));
             }
             None => {
                 "there was none, or the last one is undone already, or it has changed no control plane, or the coordinator \

@@ -171,6 +171,7 @@ fn explain(narrator: &Narrator, releases: Releases, environment: &str, fault: &s
          All nodes are simulated and run {from}. An app has 2 pods, of which 1 must stay\n\
          ready. The machine n1 has not joined the cluster yet. To replace w2 with n1, run\n\
          `liftlock replace w2 --with n1`.\n\n\
+         These nodes cannot simulate `liftlock maintain`, or an undo that downgrades etcd.\n\n\
          `liftlock page` opens the web page, and `liftlock backup -o FILE` saves the\n\
          coordinator. Its metrics are at http://127.0.0.1:{metrics}/metrics.\n\n\
          Ctrl-C in this terminal ends the cluster and removes its files."

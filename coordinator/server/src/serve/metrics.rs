@@ -126,8 +126,13 @@ fn of_needs(metrics: &mut Metrics, Needs { patch, nodes }: &Needs) {
             .filter(|(_, facts)| facts.reboot_unread.is_empty())
             .map(|(node, facts)| (node, truth(facts.needs_reboot))),
     );
-    metrics.gauge("liftlock_patch_release_available", "Whether every node can install a newer approved release of the cluster's minor. The label gives the newest",
-[(with("version", &patch.map(|version| version.to_string()).unwrap_or_default()), truth(patch.is_some()))]);
+    let version = patch.map(|version| version.to_string()).unwrap_or_default();
+    metrics.gauge(
+        "liftlock_patch_release_available",
+        "Whether every node can install a newer approved release of the cluster's minor. The label gives \
+         the newest",
+        [(with("version", &version), truth(patch.is_some()))],
+    );
 }
 
 fn of_rollout(metrics: &mut Metrics, rollout: Option<&RolloutView>, last_end_ms: Option<u64>) {

@@ -119,6 +119,8 @@ async fn followed_minor_gets_each_approved_patch_once_signed_and_reboots_a_node_
     run(&fleet, &["abort"]).await;
 
     until_status(&fleet, "a node needs a reboot, and the UpgradePlan starts it after", true).await;
+    mount(&fleet, "2", &[("plan.yaml", &document.replace("v1.30.4", "v1.30.5"))]);
+    until_status(&fleet, "v1.30.5 was undone", true).await;
     approve(second);
     until_status(&fleet, "v1.30.4 → v1.30.6", true).await;
     assert_eq!(appliers(&fleet).await.len(), 4);

@@ -50,7 +50,7 @@ async fn finished_upgrade_is_undone_and_then_carried_out_again() {
 async fn aborted_upgrade_is_undone_without_the_drain_that_had_stopped_it() {
     let fleet = small_fleet().await;
     fails_at_the_drain_of(&fleet, "w1").await;
-    fails(&fleet, 3, &UNDO).await.must_contain(&["a rollout is active"]);
+    fails(&fleet, 3, &UNDO).await.must_contain(&["while a rollout is active"]);
     run(&fleet, &["abort"]).await;
     ends(&fleet, RolloutPhase::Aborted).await;
     run(&fleet, &UNDO).await;

@@ -49,20 +49,21 @@ fn runtime(name: &NodeName, object: &NodeObject, target: u16, wanted: &WantedRun
         Requirement::Containerd { at_least, lacks, announced, .. } if runtime == "containerd" => {
             let why =
                 format!("kubelets 1.{minor} and later need at least containerd {at_least} (for {lacks})");
-            let hint = format!("Hint: Upgrade containerd on that node first, or in the same plan with --runtime {at_least} or later");
-match older(version, at_least) {
-// The lowest version that the plan could install.
-_ if older(&format!("{wanted}.0.0"), at_least) == Some(false) => None,
+            let hint = format!(
+                "Hint: Upgrade containerd on that node first, with `liftlock maintain --runtime VERSION`. \
+                 Hint: Or add that option to this plan, with a version of at least {at_least}"
+            );
+            let lowest_planned = format!("{wanted}.0.0");
+            match older(version, at_least) {
+                _ if older(&lowest_planned, at_least) == Some(false) => None,
                 Some(false) => None,
                 Some(true) if *announced => Some(Finding::unknown(
                     &format!("whether kubelet 1.{minor} starts on {name}, which has containerd {version}"),
-                    &format!(
-                        "Kubernetes has announced that {why}. {hint}"
-                    ),
+                    &format!("Kubernetes has announced that {why}. {hint}"),
                 )),
-                Some(true) => Some(Finding::closed(format!(
-                    "{name} has containerd {version}, but {why}. {hint}"
-                ))),
+                Some(true) => {
+                    Some(Finding::closed(format!("{name} has containerd {version}, but {why}. {hint}")))
+                }
                 None => Some(Finding::unknown(
                     &format!("whether containerd on {name} is {at_least} or later"),
                     &format!("the Node object reports \"{version}\", which is not a version number"),
