@@ -336,6 +336,19 @@ async fn fake_kubeadm_1_36_behaves_like_the_real_one() {
 }
 
 // Invariant: TEST-1
+#[tokio::test]
+async fn fake_apt_saves_an_installed_package_like_the_real_one() {
+    let (real, folder) = (recorded_shape().await, scratch::folder().unwrap());
+    let folder = Utf8Path::from_path(folder.path()).unwrap();
+    assert_eq!(real.run("cp1", &["apt-get", "update"].map(str::to_owned)).await.0, 0);
+    let transcript = Transcript::read("apt/download-file").unwrap();
+    let (status, stdout, stderr) = real.run_in(folder, "cp1", &transcript.argv).await;
+    assert_eq!((status, stderr), (transcript.status, transcript.stderr));
+    similar("standard output", &stdout, &transcript.stdout);
+    assert!(folder.join("kubeadm_1.19.7-00_amd64.deb").exists());
+}
+
+// Invariant: TEST-1
 /// The test covers package holds, installations and refused installations.
 #[tokio::test]
 async fn fake_apt_handles_packages_like_the_real_one() {
