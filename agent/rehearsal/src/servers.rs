@@ -47,6 +47,9 @@ const ALONE: [&str; 12] = [
 /// The webhooks cannot be reached, and could keep the server from creating its new roles.
 const WEBHOOKS: [&str; 2] = ["MutatingAdmissionWebhook", "ValidatingAdmissionWebhook"];
 
+/// These could refuse the copies of workloads that show which fields an earlier server drops.
+const RULES_FOR_NEW_OBJECTS: [&str; 2] = ["ResourceQuota", "ValidatingAdmissionPolicy"];
+
 /// Checks both servers. `etcd` is `None` if it is external. With `on_data`, also reads all objects.
 pub(crate) async fn check(
     stage: &Stage<'_>,
@@ -166,7 +169,7 @@ async fn check_api_server(
     data: Data,
 ) -> (RehearsalCheck, RehearsalCheck) {
     stage.announce(server.name);
-    let mut own = own_flags(&server.future);
+    let mut own = own_flags(server);
     let data = if uses_kms(stage, &server.future).await {
         own.extend(["encryption-provider-config", "etcd-prefix=/liftlock-empty"].map(str::to_owned));
         Err("they are encrypted with a KMS plug-in, which the sandbox cannot reach".to_owned())
@@ -192,12 +195,17 @@ async fn check_api_server(
 }
 
 /// What an API server needs to run in the sandbox. Without its cache, it needs far less memory.
-fn own_flags(pod: &StaticPod) -> Vec<String> {
+fn own_flags(server: &Component) -> Vec<String> {
+    let pod = &server.future;
+    let mut off = WEBHOOKS.to_vec();
+    if server.goes_back() {
+        off.extend(RULES_FOR_NEW_OBJECTS);
+    }
     let plugins = |flag: &str| -> Vec<&str> {
         let lists = pod.flags().filter(|(name, _)| name == flag).filter_map(|(_, value)| value);
-        lists.flat_map(|list| list.split(',')).filter(|plugin| !WEBHOOKS.contains(plugin)).collect()
+        lists.flat_map(|list| list.split(',')).filter(|plugin| !off.contains(plugin)).collect()
     };
-    let disabled = [plugins("disable-admission-plugins"), WEBHOOKS.into()].concat();
+    let disabled = [plugins("disable-admission-plugins"), off.clone()].concat();
     let mut own = vec![
         format!("enable-admission-plugins={}", plugins("enable-admission-plugins").join(",")),
         format!("disable-admission-plugins={}", disabled.join(",")),

@@ -30,6 +30,15 @@ const WORKLOADS: [&str; 4] = ["cronjobs.batch", "daemonsets.apps", "deployments.
 /// The paths under which a server offers each kind, by a name such as `deployments.apps`.
 type Kinds = BTreeMap<String, Vec<String>>;
 
+/// One text for each kind or field.
+#[derive(Default)]
+struct Findings {
+    /// What the server in the sandbox cannot read, or would drop.
+    refused: Vec<String>,
+    /// What the check could not find out.
+    unknown: Vec<String>,
+}
+
 /// `is_earlier` says that the server in the sandbox is older than today's, so it may drop fields.
 pub(crate) async fn check(stage: &Stage<'_>, is_earlier: bool) -> RehearsalCheck {
     stage.announce("the stored objects");
@@ -51,7 +60,7 @@ async fn read_all(stage: &Stage<'_>, is_earlier: bool) -> HostResult<RehearsalCh
             return Ok(not_rehearsed(STORED_OBJECTS, format!("cannot list the APIs. Cause: {why}")));
         }
     };
-    let (mut objects, mut refused, mut unread) = (0, Vec::new(), Vec::new());
+    let (mut objects, mut kinds, mut found) = (0, 0, Findings::default());
     for version in local_versions(items(&listed, "items")) {
         match stage.sandbox.get(API, &version, false).await? {
             Ok(served) => add_kinds(&mut future, &version, &served),
@@ -66,20 +75,21 @@ async fn read_all(stage: &Stage<'_>, is_earlier: bool) -> HostResult<RehearsalCh
     for (kind, paths) in &future {
         let served_today = today.get(kind).map_or(&[][..], Vec::as_slice);
         let read = match paths.iter().find(|path| is_earlier && served_today.contains(path)) {
-            Some(path) => compare(stage, kind, path, &mut refused).await?,
+            Some(path) => compare(stage, kind, path, &mut found).await?,
             None => count(stage, paths).await?,
         };
         match read {
-            Ok(count) => objects += count,
+            Ok(count) => (objects, kinds) = (objects + count, kinds + 1),
             Err(Denial { why, .. }) if why.contains("conversion webhook") => {
-                unread.push(format!("{kind} needs a conversion webhook"));
+                found.unknown.push(format!("{kind} needs a conversion webhook"));
             }
             Err(Denial { code, why }) => {
-                let text = format!("{kind}: {}", why.chars().take(MAX_WHY_CHARS).collect::<String>());
-                if code == Some(500) { &mut refused } else { &mut unread }.push(text);
+                let list = if code == Some(500) { &mut found.refused } else { &mut found.unknown };
+                list.push(format!("{kind}: {}", shortened(&why)));
             }
         }
     }
+    let Findings { mut refused, unknown } = found;
     for (kind, paths) in today.iter().filter(|(kind, _)| !future.contains_key(*kind)) {
         let mut names = Vec::new();
         let mut note = |object: Value| {
@@ -94,22 +104,22 @@ async fn read_all(stage: &Stage<'_>, is_earlier: bool) -> HostResult<RehearsalCh
         }
     }
     let some = |kinds: &[String]| some_of(kinds, "; ");
-    let read = format!("the API server reads {objects} objects of {} kinds", future.len() - unread.len());
-    Ok(match (refused.is_empty(), unread.is_empty()) {
+    let read = format!("the API server reads {objects} objects of {kinds} kinds");
+    Ok(match (refused.is_empty(), unknown.is_empty()) {
         (false, _) => RehearsalCheck::new(STORED_OBJECTS, RehearsalVerdict::Refused, some(&refused)),
         (true, false) => {
-            not_rehearsed(STORED_OBJECTS, format!("{}. Note: Apart from that, {read}", some(&unread)))
+            not_rehearsed(STORED_OBJECTS, format!("{}. Note: Apart from that, {read}", some(&unknown)))
         }
         (true, true) => passed(STORED_OBJECTS, read),
     })
 }
 
-/// Reads a kind from both servers, and adds a text to `refused` for each field that is dropped.
+/// Reads a kind from both servers, and notes each field that is dropped.
 async fn compare(
     stage: &Stage<'_>,
     kind: &str,
     path: &str,
-    refused: &mut Vec<String>,
+    found: &mut Findings,
 ) -> HostResult<Result<usize, Denial>> {
     let mut earlier = Earlier::default();
     let read = read_at(stage, path, Some(&mut earlier)).await?;
@@ -129,14 +139,21 @@ async fn compare(
     let (version, plural) = path.rsplit_once('/').unwrap_or_default();
     let in_namespace = format!("{version}/namespaces/default/{plural}");
     for sample in samples.iter() {
-        // A quota or a stricter rule for new objects can refuse a sample. That shows no loss.
-        if let Ok(created) = stage.sandbox.try_create(API, &in_namespace, &sample.object).await? {
-            for field in sample.dropped_in(&created) {
-                dropped.entry(field).or_default().extend(sample.names.iter().cloned());
+        match stage.sandbox.try_create(API, &in_namespace, &sample.object).await? {
+            Ok(created) => {
+                for field in sample.dropped_in(&created) {
+                    dropped.entry(field).or_default().extend(sample.names.iter().cloned());
+                }
             }
+            // Some rules hold only for new objects. So a refusal shows no loss, but it can hide one.
+            Err(Denial { why, .. }) => found.unknown.push(format!(
+                "{kind} may lose fields of new pods ({}), because the server refuses a copy: {}",
+                some_of(&sample.names, ", "),
+                shortened(&why)
+            )),
         }
     }
-    refused.extend(dropped.into_iter().map(|(field, names)| {
+    found.refused.extend(dropped.into_iter().map(|(field, names)| {
         format!("{kind} would lose the field {field} ({})", some_of(&Vec::from_iter(names), ", "))
     }));
     Ok(read)
@@ -159,6 +176,10 @@ fn name_of(object: &Value) -> String {
 fn some_of(names: &[String], separator: &str) -> String {
     let more = (names.len() > MAX_NAMES).then(|| format!("{} more", names.len() - MAX_NAMES));
     names.iter().take(MAX_NAMES).cloned().chain(more).collect::<Vec<_>>().join(separator)
+}
+
+fn shortened(why: &str) -> String {
+    why.chars().take(MAX_WHY_CHARS).collect()
 }
 
 fn items<'a>(value: &'a Value, field: &str) -> &'a [Value] {

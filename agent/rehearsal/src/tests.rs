@@ -41,13 +41,27 @@ struct Script {
     /// Gets a program's image and command line.
     fails: fn(&str) -> Option<Exit>,
     answers: fn(&str) -> Option<Result<Value, Denial>>,
+    /// What the API server makes of a new object.
+    creates: fn(Value) -> Result<Value, Denial>,
+    /// The tag of the API server's image after the upgrade.
+    server: &'static str,
+    /// The objects of today's cluster, by path.
+    stored: Vec<(&'static str, Value)>,
     started: Arc<Mutex<Vec<String>>>,
     written: Arc<Mutex<Vec<String>>>,
 }
 
 impl Default for Script {
     fn default() -> Self {
-        Self { fails: |_| None, answers: |_| None, started: Arc::default(), written: Arc::default() }
+        Self {
+            fails: |_| None,
+            answers: |_| None,
+            creates: Ok,
+            server: "v1.36.2",
+            stored: Vec::new(),
+            started: Arc::default(),
+            written: Arc::default(),
+        }
     }
 }
 
@@ -69,7 +83,9 @@ impl Sandbox for Script {
         let is_future = folder.ends_with("future");
         let manifest = MANIFESTS.iter().find(|(file, _)| *file == name).map(|(_, text)| *text);
         Ok(Some(match (manifest, name) {
-            (Some(text), _) if is_future => text.replace("image: registry.k8s.io", "image: future"),
+            (Some(text), _) if is_future => text
+                .replace("image: registry.k8s.io", "image: future")
+                .replace("kube-apiserver:v1.35.3", &format!("kube-apiserver:{}", self.server)),
             (Some(text), _) => text.to_owned(),
             (None, "kubeadm-flags.env") if !is_future => "A=\"--obsolete=1\"".to_owned(),
             (None, _) => "kind: KubeletConfiguration".to_owned(),
@@ -118,7 +134,7 @@ impl Sandbox for Script {
     }
 
     async fn try_create(&self, _: &str, _: &str, object: &Value) -> HostResult<Result<Value, Denial>> {
-        Ok(Ok(object.clone()))
+        Ok((self.creates)(object.clone()))
     }
 }
 
@@ -145,6 +161,9 @@ impl Script {
                 machine.disk.put(*path, text, 0o600);
             }
         });
+        for (path, object) in &self.stored {
+            twin.world().cluster.stored.put(path, Some("kubectl"), object.clone());
+        }
         let host = Host { sandboxes: Some(Arc::new(self.clone())), ..twin.host(node) };
         let (name, target) = (node.parse().unwrap(), Target { role, version: TO, only_etcd });
         let checks = twin.drive(rehearse(&host, &name, target, &Silent)).done().unwrap().checks;
@@ -264,6 +283,54 @@ fn unreadable_object_is_refused_also_if_the_server_never_becomes_ready() {
     assert_are(&webhook, &[("stored-objects", NotRehearsed, "secrets needs a conversion webhook")]);
     let slow = with(|path| path.contains("secrets").then(|| denial(504, "too slow")));
     assert_are(&slow, &[("stored-objects", NotRehearsed, "too slow")]);
+}
+
+/// An undo in a cluster whose one Deployment has a field with a feature gate.
+fn undo_with(creates: fn(Value) -> Result<Value, Denial>) -> Script {
+    const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
+    fn apps() -> Value {
+        let labels = json!({"kube-aggregator.kubernetes.io/automanaged": "onstart"});
+        json!({"metadata": {"labels": labels}, "spec": {"group": "apps", "version": "v1"}})
+    }
+    fn strict() -> Value {
+        json!({"metadata": {"namespace": "shop", "name": "strict"}, "spec": {"gated": true}})
+    }
+    let answers = |path: &str| {
+        Some(Ok(match path {
+            SERVICES => json!({"items": [apps()]}),
+            "/apis/apps/v1" => json!({"resources": [{"name": "deployments", "storageVersionHash": "x"}]}),
+            "/apis/apps/v1/deployments?limit=100&continue=" => json!({"items": [strict()]}),
+            _ => return None,
+        }))
+    };
+    let stored = vec![
+        ("/apis/apiregistration.k8s.io/v1/apiservices/v1.apps", apps()),
+        ("/apis/apps/v1/deployments/strict", strict()),
+    ];
+    Script { answers, creates, server: "v1.34.3", stored, ..Script::default() }
+}
+
+#[test]
+fn field_that_new_pods_would_lose_is_named() {
+    assert_are(&undo_with(Ok).others(&[]), &[]);
+    let dropped = undo_with(|_| Ok(json!({"spec": {}}))).others(&[]);
+    assert_are(&dropped, &[("stored-objects", Refused, "would lose the field spec.gated (shop/strict)")]);
+}
+
+#[test]
+fn workload_whose_copy_is_refused_does_not_pass() {
+    let found = undo_with(|_| Err(Denial { code: Some(422), why: "invalid".to_owned() })).others(&[]);
+    let text = "(shop/strict), because the server refuses a copy: invalid";
+    assert_are(&found, &[("stored-objects", NotRehearsed, text)]);
+}
+
+#[test]
+fn only_an_earlier_server_runs_without_quotas_and_policies() {
+    let has_them_off = |script: Script| {
+        script.others(&[]);
+        script.started("future/kube-apiserver").contains(",ResourceQuota,ValidatingAdmissionPolicy")
+    };
+    assert!(has_them_off(undo_with(Ok)) && !has_them_off(Script::default()));
 }
 
 #[test]

@@ -38,7 +38,8 @@ is_undone() {
 }
 
 # newer_objects: creates an object of a kind that 1.32 does not serve, and a Deployment with a field
-# whose feature gate is off in 1.32
+# whose feature gate is off in 1.32. A quota and a policy then forbid further Deployments, which must
+# not hide that field.
 newer_objects() {
   kubectl_ create --filename - << 'OBJECT'
 apiVersion: networking.k8s.io/v1
@@ -57,10 +58,31 @@ spec:
     spec:
       securityContext: {supplementalGroupsPolicy: Strict}
       containers: [{name: app, image: liftlock.test/app:1}]
+---
+apiVersion: v1
+kind: ResourceQuota
+metadata: {name: no-deployments}
+spec: {hard: {count/deployments.apps: "0"}}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: no-deployments}
+spec:
+  matchConstraints:
+    resourceRules: [{apiGroups: [apps], apiVersions: [v1], operations: [CREATE], resources: [deployments]}]
+  validations: [{expression: "false"}]
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: no-deployments}
+spec: {policyName: no-deployments, validationActions: [Deny]}
 OBJECT
 }
 
-newer_objects_remove() { kubectl_ delete servicecidr/more-addresses deployment/strict; }
+newer_objects_remove() {
+  kubectl_ delete servicecidr/more-addresses deployment/strict \
+    {resourcequota,validatingadmissionpolicybinding,validatingadmissionpolicy}/no-deployments
+}
 
 # refuses_by_name COMMAND...: dies unless the command refuses because of `newer_objects`
 refuses_by_name() {
