@@ -12,7 +12,8 @@ host_check() {
 
 # need PACKAGE...: installs each package that is not installed yet.
 need() {
-  local package missing=() apt=(apt-get -qq -o DPkg::Lock::Timeout=300)
+  # Two clusters may start at once, and `apt-get update` does not wait for apt's own lock.
+  local package missing=() apt=(flock --close /var/lib/apt/lists apt-get -qq -o DPkg::Lock::Timeout=300)
   for package in "$@"; do
     [ "$(dpkg-query -W -f='${db:Status-Status}' "$package" 2>/dev/null)" = installed ] || missing+=("$package")
   done
