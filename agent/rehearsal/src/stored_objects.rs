@@ -104,9 +104,14 @@ async fn read_all(stage: &Stage<'_>, is_earlier: bool) -> HostResult<RehearsalCh
         }
     }
     let some = |kinds: &[String]| some_of(kinds, "; ");
+    let refusal = |text| RehearsalCheck::new(STORED_OBJECTS, RehearsalVerdict::Refused, text);
     let read = format!("the API server reads {objects} objects of {kinds} kinds");
     Ok(match (refused.is_empty(), unknown.is_empty()) {
-        (false, _) => RehearsalCheck::new(STORED_OBJECTS, RehearsalVerdict::Refused, some(&refused)),
+        (false, true) => refusal(some(&refused)),
+        // One option accepts both lists, so the operator must see both.
+        (false, false) => {
+            refusal(format!("{}. Note: The check may miss more: {}", some(&refused), some(&unknown)))
+        }
         (true, false) => {
             not_rehearsed(STORED_OBJECTS, format!("{}. Note: Apart from that, {read}", some(&unknown)))
         }

@@ -325,6 +325,19 @@ fn workload_whose_copy_is_refused_does_not_pass() {
 }
 
 #[test]
+fn loss_does_not_hide_a_workload_that_was_not_checked() {
+    let mut script = undo_with(|copy| match copy.pointer("/spec/odd") {
+        Some(_) => Err(Denial { code: Some(422), why: "invalid".to_owned() }),
+        None => Ok(json!({"spec": {}})),
+    });
+    let odd = json!({"metadata": {"namespace": "shop", "name": "odd"}, "spec": {"odd": true}});
+    script.stored.push(("/apis/apps/v1/deployments/odd", odd));
+    let text = "would lose the field spec.gated (shop/strict). Note: The check may miss more: \
+                deployments.apps may lose fields of new pods (shop/odd)";
+    assert_are(&script.others(&[]), &[("stored-objects", Refused, text)]);
+}
+
+#[test]
 fn only_an_earlier_server_runs_without_quotas_and_policies() {
     let has_them_off = |script: Script| {
         script.others(&[]);
