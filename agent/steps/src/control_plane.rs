@@ -85,6 +85,9 @@ pub(super) async fn upgrade(
 }
 
 async fn leave_service(cx: &Context, command: &Command) -> Result<(), StepFailure> {
+    if !command.restarts_etcd() {
+        return out_of_service::send_clients_away(cx, &[]).await;
+    }
     if !command.creates_job() {
         return out_of_service::enter(cx, &[]).await;
     }

@@ -77,6 +77,11 @@ impl Command {
             && !self.argv.iter().any(|word| word == "--force")
     }
 
+    /// Whether kubeadm may restart this node's etcd member. In an undo, it does not.
+    pub(super) fn restarts_etcd(&self) -> bool {
+        !self.argv.iter().any(|word| word == "--etcd-upgrade=false")
+    }
+
     /// Whether this is the whole `kubeadm upgrade node`, and not one of its phases.
     pub(super) fn upgrades_further_node(&self) -> bool {
         self.argv.get(2).is_some_and(|verb| verb == "node") && !self.argv.iter().any(|word| word == "phase")

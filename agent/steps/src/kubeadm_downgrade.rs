@@ -57,7 +57,7 @@ impl StepRunner for KubeadmDowngrade {
         let (command, files) = (self.command(), &cx.host.files);
         if !command.is_there(cx).await? {
             missing_manifests::restore(cx, Some(&Backup::require(cx).await?)).await?;
-            out_of_service::enter(cx, &[]).await?;
+            out_of_service::send_clients_away(cx, &[]).await?;
             for path in LEADERS.map(path_of) {
                 let file = cx.host.layout.at(&path);
                 if let Some(manifest) =

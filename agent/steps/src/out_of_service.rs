@@ -1,6 +1,6 @@
 //! Takes a control plane out of service before its API server or its etcd restarts.
 //!
-//! 1. Another etcd member becomes the leader.
+//! 1. Another etcd member becomes the leader, if this node's member will restart.
 //! 2. New connections take a [detour](liftlock_agent_host::Detour) to the other API servers.
 //! 3. The API server restarts once while its etcd still runs. Only a server that shuts down asks
 //!    its clients to reconnect, and it finishes their requests first.
@@ -37,6 +37,12 @@ const GRACE: Duration = Duration::from_secs(5);
 /// components in `also` restart together with the API server. Fails only if the lease is lost.
 pub(super) async fn enter(cx: &Context, also: &[&str]) -> Result<(), StepFailure> {
     give_up_etcd_leadership(cx).await?;
+    send_clients_away(cx, also).await
+}
+
+/// Like [`enter`], for a change that leaves etcd running. Its leader then stays, because a handover
+/// can drop writes. Fails only if the lease is lost.
+pub(super) async fn send_clients_away(cx: &Context, also: &[&str]) -> Result<(), StepFailure> {
     let work = async { if open_detour(cx).await? { dismiss_clients(cx, also).await } else { Ok(()) } };
     or_warn(cx, work.await)
 }

@@ -73,6 +73,20 @@ fn undo_takes_every_program_back_and_the_api_server_after_its_clients() {
 }
 
 #[test]
+fn etcd_gets_another_leader_only_where_its_member_can_restart() {
+    let stays =
+        undone().1.into_iter().filter(|(_, leased)| leased.node == "cp1").map(|(kind, mut leased)| {
+            leased.twin.world().cluster.etcd_leader = 1;
+            leased.carry_all();
+            format!("{kind}: {}", leased.twin.world().cluster.etcd_leader == 1)
+        });
+    assert_eq!(
+        stays.collect::<Vec<_>>(),
+        ["kubelet of cp1: false", "control plane of cp1: true", "etcd of cp1: false"]
+    );
+}
+
+#[test]
 fn undo_completes_after_a_fault_at_any_point() {
     for (kind, leased) in undone().1 {
         assert!(continue_after_faults(&kind, &leased, sample()) > sample().share_of(50), "{kind}");
