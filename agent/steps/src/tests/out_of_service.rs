@@ -46,6 +46,20 @@ fn clients_that_came_back_after_a_crash_leave_again_before_the_kubelet_restarts(
     assert_eq!((leased.count("open the detour"), disturbances(&leased)), (2, 0));
 }
 
+#[test]
+fn kube_vip_stops_after_the_detour_opens_and_before_the_api_server() {
+    let mut leased = first_of(3);
+    leased.meddle(|machine| {
+        let container = machine.containers["kube-scheduler"].clone();
+        machine.containers.insert("kube-vip".to_owned(), container)
+    });
+    leased.carry_all();
+    let changes = leased.changes();
+    let at = |part: &str| changes.iter().position(|change| change.contains(part)).unwrap();
+    let order = ["open the detour", "stop the container kube-vip", "stop the container kube-apiserver"];
+    assert!(order.map(at).is_sorted(), "{changes:?}");
+}
+
 // Invariant: API-2
 #[test]
 fn only_control_plane_keeps_its_clients() {
