@@ -17,6 +17,7 @@ mod codec;
 pub mod control_planes;
 pub mod convert;
 pub mod etcd_release;
+mod flat_policy;
 pub mod frozen;
 pub mod image;
 pub mod kube_proxy;

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::convert::{as_text, same_variants};
 use crate::name::NodeName;
-use crate::plan::Policy;
+use crate::plan::{PlanKind, Policy};
 use crate::{named, same_fields};
 
 named! {
@@ -101,7 +101,7 @@ pub struct Maintenance {
     pub selector: Option<String>,
     /// Whether the control planes get new certificates.
     pub renew_certificates: bool,
-    /// The coordinator sets this number, so that the same work has its own backups each time.
+    /// Hashes cover this number, which coordinators of 0.2.0 set in place of [`Policy::generation`].
     pub number: u64,
 }
 
@@ -124,7 +124,7 @@ impl Policy {
 
     /// Whether the plan renews the certificates without an upgrade.
     pub fn renews_certificates(&self) -> bool {
-        self.maintenance.as_ref().is_some_and(|maintenance| maintenance.renew_certificates)
+        matches!(self.kind, PlanKind::Maintenance(Maintenance { renew_certificates: true, .. }))
     }
 }
 

@@ -12,7 +12,7 @@
 ///
 /// | setting | content | where it is used |
 /// |---|---|---|
-/// | `stored` | serde's attributes | `proto/src/plan.rs` |
+/// | `stored` | serde's attributes | `proto/src/flat_policy.rs` |
 /// | `document` | the type that validates the value, then serde's attributes | `coordinator/document/src/spec.rs` |
 /// | `flag` | clap's attributes | `coordinator/src/cli/general_options.rs` |
 /// | `output` (optional) | serde's attributes for `-o json` | `coordinator/view/src/policy.rs` |

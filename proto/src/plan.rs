@@ -64,62 +64,88 @@ macro_rules! define_policy {
     )+})+) => {
         /// The operator's settings for an upgrade. They are fixed before the rollout starts.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-        #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+        #[serde(try_from = "crate::flat_policy::Policy", into = "crate::flat_policy::Policy")]
         pub struct Policy {
-            $($($(#[$doc])+ #[serde $stored] pub $name: $Type,)+)+
+            /// What the operator has asked for.
+            pub kind: PlanKind,
+            $($($(#[$doc])+ pub $name: $Type,)+)+
             /// How workers are upgraded.
-            #[serde(skip_serializing_if = "is_default")]
             pub workers: Workers,
             /// The settings for upgrading the control planes.
-            #[serde(skip_serializing_if = "is_default")]
             pub control_planes: ControlPlanes,
-            /// Set if the plan replaces one machine with another and upgrades nothing.
-            #[serde(skip_serializing_if = "Option::is_none")]
-            pub replacement: Option<Replacement>,
             /// What happens if disruption budgets block the drain of a worker.
-            #[serde(skip_serializing_if = "is_default")]
             pub on_blocked: OnBlocked,
             /// The hooks that each node calls before and after its upgrade.
-            #[serde(skip_serializing_if = "is_default")]
             pub node_hooks: NodeHooks,
-            /// Set if the plan is part of an undo: the version that the cluster leaves.
-            #[serde(skip_serializing_if = "Option::is_none")]
-            pub undoes: Option<KubernetesVersion>,
-            /// The coordinator raises this number when finished work may have to be done again, as
-            /// after an undo. The new plan then has its own ID, and so its own backups and journals.
-            #[serde(skip_serializing_if = "is_default")]
+            /// The coordinator sets this number if the same plan may have run before. Each run then
+            /// has its own ID, and so its own backups, marks and journals.
             pub generation: u32,
-            /// Set if the plan keeps the version of Kubernetes.
-            #[serde(skip_serializing_if = "Option::is_none")]
-            pub maintenance: Option<Maintenance>,
         }
 
         impl Default for Policy {
             fn default() -> Self {
                 Self {
+                    kind: PlanKind::Upgrade,
                     $($($name: $default,)+)+
                     workers: Workers::default(),
                     control_planes: ControlPlanes::default(),
-                    replacement: None,
                     on_blocked: OnBlocked::default(),
                     node_hooks: NodeHooks::default(),
-                    undoes: None,
                     generation: 0,
-                    maintenance: None,
                 }
-            }
-        }
-
-        same_fields! {
-            Policy {
-                $($($name,)+)+
-                workers: nested, control_planes: nested, replacement: option, on_blocked, node_hooks: nested,
-                undoes: option, generation, maintenance: option
             }
         }
     };
 }
 general_options!(define_policy);
+
+/// What an operator has asked for. All plans of a path have the same kind.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub enum PlanKind {
+    /// The cluster gets a later version of Kubernetes.
+    #[default]
+    Upgrade,
+    /// The cluster returns to the version before its last upgrade.
+    Undo {
+        /// The version that the cluster leaves.
+        from: KubernetesVersion,
+    },
+    /// Nodes get a runtime, updates, a reboot or certificates. Kubernetes keeps its version.
+    Maintenance(Maintenance),
+    /// One machine takes the place of another. Kubernetes keeps its version.
+    Replacement(Replacement),
+}
+
+impl PlanKind {
+    /// Whether this is [`Self::Upgrade`].
+    pub fn is_upgrade(&self) -> bool {
+        matches!(self, Self::Upgrade)
+    }
+
+    /// Whether this is [`Self::Undo`].
+    pub fn is_undo(&self) -> bool {
+        matches!(self, Self::Undo { .. })
+    }
+
+    /// Whether this is [`Self::Maintenance`].
+    pub fn is_maintenance(&self) -> bool {
+        matches!(self, Self::Maintenance(_))
+    }
+
+    /// The two machines of a [`Self::Replacement`].
+    pub fn replacement(&self) -> Option<&Replacement> {
+        if let Self::Replacement(replacement) = self { Some(replacement) } else { None }
+    }
+
+    /// What a node is once a plan of this kind has changed it in place, such as `upgraded`.
+    pub fn done_as(&self) -> &'static str {
+        match self {
+            Self::Upgrade | Self::Replacement(_) => "upgraded",
+            Self::Undo { .. } => "downgraded",
+            Self::Maintenance(_) => "maintained",
+        }
+    }
+}
 
 /// The replacement of one machine with another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -184,33 +210,22 @@ impl Policy {
         self.accepted.iter().any(|accepted| accepted.eq_ignore_ascii_case(gate))
     }
 
-    /// What a node is once a plan with this policy has changed it in place, such as `upgraded`.
-    pub fn done_as(&self) -> &'static str {
-        match (self.undoes, &self.maintenance) {
-            (Some(_), _) => "downgraded",
-            (_, Some(_)) => "maintained",
-            _ => "upgraded",
-        }
-    }
-
     /// Whether every node keeps its machine and its operating system.
     pub fn is_in_place(&self) -> bool {
         !self.redeploy
-            && self.replacement.is_none()
+            && self.kind.replacement().is_none()
             && self.workers.strategy.is_in_place()
             && self.control_planes.strategy.is_in_place()
     }
 
-    /// Whether the plan is neither an undo nor maintenance.
-    pub fn is_upgrade(&self) -> bool {
-        self.undoes.is_none() && self.maintenance.is_none()
-    }
-
-    /// This policy with the numbers that the coordinator sets: its generation, and the number of its rollout.
+    /// This policy without the numbers that a coordinator sets.
     #[must_use]
-    pub fn numbered(&self, generation: u32, number: u64) -> Self {
-        let maintenance = self.maintenance.clone().map(|maintenance| Maintenance { number, ..maintenance });
-        Self { generation, maintenance, ..self.clone() }
+    pub fn as_asked(&self) -> Self {
+        let mut asked = Self { generation: 0, ..self.clone() };
+        if let PlanKind::Maintenance(maintenance) = &mut asked.kind {
+            maintenance.number = 0;
+        }
+        asked
     }
 
     /// Whether the operator wants this node to be upgraded without a drain.
@@ -242,19 +257,4 @@ same_fields! {
 /// of the steps.
 pub fn steps(messages: Vec<v1::Step>) -> Result<Vec<Step>, MessageError> {
     messages.into_iter().map(TryInto::try_into).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A plan's hash covers this text, so a new option must not change it.
-    #[test]
-    fn default_policy_keeps_its_stored_form() {
-        let released = concat!(
-            r#"{"drainTimeoutSeconds":600,"deleteUnmanagedPods":false,"deleteEmptyDirData":false,"#,
-            r#""ignorePreflightErrors":[],"accepted":[],"onFailure":"halt"}"#
-        );
-        assert_eq!(serde_json::to_string(&Policy::default()).unwrap(), released);
-    }
 }

@@ -193,7 +193,7 @@ pub enum Step {
     /// Uncordons the node, unless it was already cordoned when the lease started.
     RestoreSchedulability {},
     /// Compares the protected paths with the list that [`Step::SealProtectedPaths`] saved, and
-    /// restores changed files from the saved copies. Fails if something cannot be restored.
+    /// reports what has changed. It restores nothing.
     VerifyProtectedPaths {},
     /// Applies the add-on manifests for the target version. The manifests are stored on this node.
     /// The step runs after the node's control plane was upgraded. It also deletes objects that

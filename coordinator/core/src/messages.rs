@@ -183,7 +183,7 @@ fn node(plan: &Plan, planned: &PlannedNode, state: &NodeState, live: Live) -> v1
         NodeState::Prepared => v1::NodePhase::Prepared,
         NodeState::Leased { .. } => v1::NodePhase::Leased,
         NodeState::Raised { .. } => match planned.part() {
-            Part::Raise if !plan.policy.is_upgrade() => v1::NodePhase::Done,
+            Part::Raise if !plan.policy.kind.is_upgrade() => v1::NodePhase::Done,
             Part::Raise => v1::NodePhase::Raised,
             Part::Join => v1::NodePhase::Joined,
             Part::Empty => v1::NodePhase::Emptied,

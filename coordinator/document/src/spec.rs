@@ -95,7 +95,7 @@ macro_rules! define_policy_spec {
         same_fields! {
             PolicySpec = Policy {
                 $($($name $(: $mode)?,)+)+ on_blocked;
-                elsewhere replacement, workers, control_planes, node_hooks, undoes, generation, maintenance
+                elsewhere kind, workers, control_planes, node_hooks, generation
             }
         }
     };

@@ -7,7 +7,7 @@ use liftlock_proto::argv;
 use liftlock_proto::blocked::{NodePolicy, OnBlocked};
 use liftlock_proto::control_planes::ControlPlanes;
 use liftlock_proto::node_hooks::{NodeHook, NodeHooks};
-use liftlock_proto::plan::OnFailure;
+use liftlock_proto::plan::{OnFailure, PlanKind};
 use liftlock_proto::v1;
 use liftlock_proto::workers::{Canary, Pool, Share, Workers};
 use proptest::prelude::*;
@@ -416,13 +416,11 @@ fn policies() -> impl Strategy<Value = Policy> {
             [plain_drain, jobs, job_timeout, no_drain],
         )| Policy {
             generation: 0,
-            undoes: None,
-            maintenance: None,
+            kind: PlanKind::Upgrade,
             runtime: "2.10".parse().unwrap(),
             system_updates: true,
             reboot: "if-needed".parse().unwrap(),
             undo_days: Some(3),
-            replacement: None,
             drain_timeout_seconds,
             delete_unmanaged_pods: pods,
             delete_empty_dir_data: data,

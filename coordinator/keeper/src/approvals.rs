@@ -36,6 +36,14 @@ impl Keeper {
         (state.terms(path.plans(), self.clock.unix_ms()), state.signer_keys())
     }
 
+    /// The most signatures that a connected agent requires.
+    pub fn signatures_required(&self) -> u32 {
+        let state = self.lock();
+        let required =
+            state.sessions.all().values().filter_map(|session| Some(session.signers.as_ref()?.required));
+        required.max().unwrap_or(0).try_into().unwrap_or(u32::MAX)
+    }
+
     /// Returns the [`Proposal`] that operators must sign for the current rollout. Also returns the
     /// list of operators who have already signed.
     pub fn proposal(&self) -> Result<v1::GetProposalResponse> {

@@ -5,7 +5,7 @@ use liftlock_core::history::{HistoryKind, HistoryRecord};
 use liftlock_core::plan::path::Path;
 use liftlock_core::rollout::{Event, Rollout};
 use liftlock_document::{Difference, UpgradePlan, differences};
-use liftlock_proto::plan::Plan;
+use liftlock_proto::plan::{Plan, PlanKind};
 use liftlock_store::records::Change;
 
 use super::{Followed, Keeper, KeeperError, Result, reasons};
@@ -119,10 +119,11 @@ fn as_applied(document: &UpgradePlan, rollout: &Rollout) -> UpgradePlan {
     let has_followed = document.follow().is_some() && version.minor == target.minor && version < target;
     let mut document = document.clone();
     document.spec.follow = None;
-    if has_followed || !applied.is_upgrade() {
+    let is_set_by_options = matches!(applied.kind, PlanKind::Undo { .. } | PlanKind::Maintenance(_));
+    if has_followed || is_set_by_options {
         document.spec.to_version = target;
     }
-    if !applied.is_upgrade() {
+    if is_set_by_options {
         document.spec.policy = policy.changing_systems_like(applied).into();
     }
     document

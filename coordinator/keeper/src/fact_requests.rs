@@ -10,11 +10,14 @@ use liftlock_proto::name::NodeName;
 use liftlock_proto::v1;
 use liftlock_proto::v1::coordinator_message::Message as ToAgent;
 
-use super::{Keeper, State};
+use super::{Keeper, Order, State};
 
 /// The time limit for agents to report facts. It includes the time in which they update their
 /// package lists.
 const LIMIT: Duration = Duration::from_mins(1);
+
+/// An order can do without new facts, because its leases wait for them.
+const LIMIT_BEFORE_ORDER: Duration = Duration::from_secs(8);
 
 /// Facts of this age are as good as new ones for a list of the nodes.
 const FRESH: Duration = Duration::from_secs(3);
@@ -65,6 +68,19 @@ impl Keeper {
             state.ask(nodes, false, 0)
         };
         self.wait_for_facts(&asked, limit).await;
+    }
+
+    /// Asks the control planes about etcd, if the keeper may refuse this order for its quorum.
+    pub async fn refresh_for(&self, order: &Order) {
+        let asked = {
+            let mut state = self.lock();
+            let control_planes = state.connected_control_planes();
+            if !matches!(order, Order::Rollback(_)) || control_planes.len() < 2 {
+                return;
+            }
+            state.ask(control_planes, false, 0)
+        };
+        self.wait_for_facts(&asked, LIMIT_BEFORE_ORDER).await;
     }
 
     /// How long ago a control plane has reported the state of the cluster; `None` if none has.

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use liftlock_core::plan::follow::{Circumstances, Due, patches};
+use liftlock_core::rollout::undo_offer::{Standing, UndoOffer};
 use liftlock_core::rollout::{Phase, Rollout};
 use liftlock_document::UpgradePlan;
 use liftlock_proto::maintenance::{Maintenance, RebootPolicy};
 use liftlock_proto::name::NodeName;
-use liftlock_proto::plan::Policy;
+use liftlock_proto::plan::{PlanKind, Policy};
 use liftlock_proto::v1::MaintenanceFacts;
 use liftlock_proto::version::KubernetesVersion;
 use liftlock_store::records::Change;
@@ -72,6 +73,13 @@ impl Keeper {
         if releases != state.saved.releases {
             self.commit(&mut state, Change { releases: Some(releases), ..Change::default() })?;
         }
+        if let Some(UndoOffer { from, standing: Standing::HalfUndone, .. }) = state.undo_offer() {
+            state.announcements.coming.push(format!(
+                "the undo of {from} is half done, so an UpgradePlan with `spec.follow` starts nothing. Hint: \
+                 Finish it with `liftlock undo`. Hint: Or upgrade again with `liftlock apply VERSION`"
+            ));
+            return Ok(None);
+        }
         let rollouts = || state.saved.rollouts.values();
         let is_abandoned = |rollout: &&Rollout| matches!(rollout.phase(), Phase::Aborted | Phase::RolledBack);
         let unrest = rollouts()
@@ -102,7 +110,7 @@ impl Keeper {
                 (
                     present,
                     Policy {
-                        maintenance: Some(Maintenance::default()),
+                        kind: PlanKind::Maintenance(Maintenance::default()),
                         ..policy.changing_systems_like(&reboots)
                     },
                 )

@@ -70,7 +70,9 @@ impl State {
     ) -> Option<Hold> {
         let is_accepted =
             rollout.plan.policy.accepts(storage::DEGRADED.name) || rollout.despite_storage.contains(next);
-        let cluster = self.health_report().filter(|_| !is_accepted)?;
+        let cluster = self
+            .health_report()
+            .filter(|_| !is_accepted && storage::DEGRADED.applies_to(&rollout.plan.policy))?;
         let settled_ms = settled_at_ms.map_or(0, |at_ms| cluster.at_ms.abs_diff(at_ms));
         Hold::by_storage(next, cluster.facts.storage.as_ref()?, settled_ms)
     }

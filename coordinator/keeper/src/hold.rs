@@ -103,9 +103,9 @@ impl State {
     /// Returns those of the `due` nodes that may get their leases now. If nodes must wait, remembers why.
     ///
     /// A node normally waits only before its first lease. Later leases are granted at once, because
-    /// an earlier lease may have left the node unhealthy, and only a new lease can repair it. The
-    /// one exception is a node that is being replaced by a new machine. If the drain of such a node
-    /// is retried, the retry waits until the new machine accepts pods.
+    /// an earlier lease may have left the node unhealthy, and only a new lease can repair it. There
+    /// are two exceptions. If the drain of a node that is being replaced is retried, the retry waits
+    /// until the new machine accepts pods. And a control plane's rollback waits for etcd's quorum.
     pub(super) fn cleared(
         &mut self,
         rollout: &Rollout,
@@ -120,11 +120,13 @@ impl State {
                 .filter_map(|(node, _)| Some(rollout.node(node)?.0))
                 .collect()
         };
-        let drained_again = those(&|node| rollout.is_retrying_drain(node));
-        let clearance = if drained_again.is_empty() {
+        let checked_again = those(&|node| {
+            rollout.is_retrying_drain(node) || rollout.rollback_needs_quorum(node, self.facts.report())
+        });
+        let clearance = if checked_again.is_empty() {
             self.clearance_for_first_leases(rollout, those(&is_untouched), clock)
         } else {
-            self.clearance_from_control_planes(rollout, drained_again, clock)
+            self.clearance_from_control_planes(rollout, checked_again.clone(), clock)
         };
         let mut passed = BTreeSet::new();
         match clearance {
@@ -136,7 +138,8 @@ impl State {
             }
         }
         due.retain(|(node, _)| {
-            passed.contains(node) || !(is_untouched(node) || rollout.is_retrying_drain(node))
+            passed.contains(node)
+                || !(is_untouched(node) || checked_again.iter().any(|planned| planned.name == *node))
         });
         due
     }

@@ -301,7 +301,7 @@ impl State {
         let ended: Vec<&str> = planned.into_iter().flat_map(removed_by).map(NodeName::as_str).collect();
         let done = match planned.map(PlannedNode::part).unwrap_or_default() {
             Part::Raise => {
-                format!("is {}", self.rollout().map_or("done", |rollout| rollout.plan.policy.done_as()))
+                format!("is {}", self.rollout().map_or("done", |rollout| rollout.plan.policy.kind.done_as()))
             }
             Part::Join => "has joined the cluster".to_owned(),
             Part::Empty => "is drained and stays cordoned".to_owned(),

@@ -49,6 +49,7 @@ mod findings;
 mod follow;
 mod forecast;
 mod gate_recheck;
+mod generation;
 mod health;
 mod heartbeats;
 mod hold;

@@ -242,7 +242,7 @@ impl State {
         let rollout = self.rollout();
         // A plan from `liftlock replace` may give nodes roles that they do not have now. So ignore
         // the roles in such a plan, and use only the roles that the agents report.
-        let planned = rollout.filter(|rollout| rollout.plan.policy.replacement.is_none());
+        let planned = rollout.filter(|rollout| rollout.plan.policy.kind.replacement().is_none());
         let planned = planned.into_iter().flat_map(|rollout| rollout.plan.control_planes());
         let control_planes: BTreeSet<&NodeName> =
             planned.chain(self.facts.control_planes().map(|(node, _)| node)).collect();

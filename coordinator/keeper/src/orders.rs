@@ -8,11 +8,11 @@ use liftlock_core::history::{HistoryKind, HistoryRecord};
 use liftlock_core::plan::gates::ROLLOUT_ACTIVE;
 use liftlock_core::plan::gates::request::WORKLOADS_WORSE;
 use liftlock_core::plan::gates::storage::DEGRADED;
+use liftlock_core::plan::maintenance;
 use liftlock_core::plan::membership::Membership;
 use liftlock_core::plan::path::{Path, make_path};
 use liftlock_core::plan::refusal::Refusal;
-use liftlock_core::plan::undo::Stage;
-use liftlock_core::plan::{etcd_minors, maintenance};
+use liftlock_core::plan::stop_kind::StopKind;
 use liftlock_core::rollout::conduct::Conduct;
 use liftlock_core::rollout::health::described;
 use liftlock_core::rollout::hold::Hold;
@@ -23,7 +23,7 @@ use liftlock_document::ObjectName;
 use liftlock_identity::scope::Right;
 use liftlock_proto::blocked::DrainOptions;
 use liftlock_proto::name::NodeName;
-use liftlock_proto::plan::{Plan, Policy, Purpose};
+use liftlock_proto::plan::{Plan, PlanKind, Policy, Purpose};
 use liftlock_proto::v1;
 use liftlock_proto::version::KubernetesVersion;
 
@@ -46,6 +46,8 @@ pub enum Order {
     RetryWith(NodeName, DrainOptions),
     /// Undo the changes on this node. `None` means all nodes.
     Rollback(Option<NodeName>),
+    /// Like [`Self::Rollback`], even if etcd loses its quorum meanwhile.
+    RollbackDespiteOutage(Option<NodeName>),
 }
 
 /// In the history, an operator's reason for a pause follows these words.
@@ -78,6 +80,11 @@ impl Order {
                 };
                 (Event::RollbackOrdered { node: node.clone() }, HistoryKind::RollbackOrdered, text)
             }
+            Self::RollbackDespiteOutage(node) => {
+                let (_, kind, text) = Self::Rollback(node.clone()).event(at_ms);
+                let event = Event::RollbackOrderedDespiteOutage { node: node.clone() };
+                (event, kind, format!("{text}, even if etcd loses its quorum"))
+            }
         }
     }
 }
@@ -99,8 +106,9 @@ impl Keeper {
             return Err(vec![Refusal::of(&ROLLOUT_ACTIVE, message)]);
         }
         let catalogue = self.catalogue().map_err(|unread| vec![unread.into()])?;
-        let policy = self.lock().in_turn(target, policy, self.clock.unix_ms())?;
-        make_path(&self.report(), target, &policy, &catalogue)
+        UndoOffer::admit(self.lock().undo_offer(), target, policy, self.clock.unix_ms())?;
+        let path = make_path(&self.report(), target, &policy.as_asked(), &catalogue)?;
+        self.lock().as_new_run(path)
     }
 
     /// Starts the rollout of the first plan in `path`. First recomputes the plans from the current
@@ -158,21 +166,21 @@ impl Keeper {
         operator: &str,
         document: Option<(&Followed, String)>,
     ) -> Result<()> {
-        if let Some(plan) = path.unsealed() {
+        let mut state = self.lock();
+        if let Some(plan) = path.plans().find(|plan| !state.is_intact(plan)) {
             return Err(KeeperError::Invalid(format!(
                 "plan {} was changed after it was made, so it cannot be applied. Hint: Make a new plan with \
                  `liftlock plan`",
                 plan.id
             )));
         }
-        let mut state = self.lock();
         let last = state.saved.newest();
         let number = last.map_or(1, |(number, _)| number + 1);
         let followed = document.is_some();
         let mut change =
             document.map(|(followed, hash)| followed.remember(hash, Some(number))).unwrap_or_default();
-        if let Some(version) = path.first.policy.undoes {
-            change.releases.insert(state.saved.releases.clone()).undone.insert(version);
+        if let PlanKind::Undo { from } = path.first.policy.kind {
+            change.releases.insert(state.saved.releases.clone()).undone.insert(from);
         }
         let at_ms = self.clock.unix_ms();
         if let Some((number, present)) = last
@@ -222,8 +230,9 @@ impl Keeper {
                 reasons(&refusals)
             ))
         };
-        let policy = state.in_turn(target, &plan.policy, at_ms).map_err(refused)?;
-        let now = make_path(state.facts.report(), target, &policy, &catalogue).map_err(refused)?;
+        UndoOffer::admit(state.undo_offer(), target, &plan.policy, at_ms).map_err(refused)?;
+        let now = make_path(state.facts.report(), target, &plan.policy.as_asked(), &catalogue);
+        let now = now.and_then(|now| state.as_new_run(now)).map_err(refused)?;
         let refusals = state.conduct_refusals(path, conduct, self.clock.as_ref());
         if !refusals.is_empty() {
             return Err(refused(refusals));
@@ -239,7 +248,7 @@ impl Keeper {
         let named = name.map(|name| format!(", UpgradePlan {name}")).unwrap_or_default();
         let nodes = counted(plan.nodes.len(), "node");
         change.history.push(HistoryRecord {
-            plan: Some(plan.id.clone()),
+            plan: Some(now.first.id.clone()),
             operator: Some(operator.to_owned()),
             ..self.record(
                 HistoryKind::PlanApplied,
@@ -249,7 +258,8 @@ impl Keeper {
         change.approved = state.propose(number, &now, at_ms);
         let path = PathProgress::first(&now.onward);
         let rollout = Rollout::start(now.first, operator.to_owned(), at_ms);
-        let rollout = rollout.with_file_baseline(state.facts.report(), None);
+        let rollout =
+            rollout.with_file_baseline(state.facts.report(), None).with_api_servers(state.facts.report());
         let rollout = rollout.with_document(name.map(ToString::to_string));
         change.rollouts.insert(number, rollout.with_path(path).with_conduct(conduct.clone()));
         state.holding.ahead.clear();
@@ -277,6 +287,7 @@ impl Keeper {
         let state = self.lock();
         let (number, rollout) = state.require_rollout()?;
         state.refuse_unsigned_options(order)?;
+        state.refuse_outage(order)?;
         let (event, _, text) = state.event_of(order, self.clock.unix_ms());
         let after = rollout.after(&event)?;
         let warnings = if matches!(
@@ -298,6 +309,7 @@ impl Keeper {
     pub fn order(&self, order: &Order, operator: &str) -> Result<()> {
         let mut state = self.lock();
         state.refuse_unsigned_options(order)?;
+        state.refuse_outage(order)?;
         let (event, kind, text) = state.event_of(order, self.clock.unix_ms());
         // A repeated pause is not recorded, so that `status` keeps showing when the pause began.
         let changes_nothing = |rollout: &Rollout| rollout.after(&event).is_ok_and(|after| after == *rollout);
@@ -305,9 +317,10 @@ impl Keeper {
             return Ok(());
         }
         let node = match order {
-            Order::Retry(node) | Order::RetryWith(node, _) | Order::Rollback(Some(node)) => {
-                Some(node.clone())
-            }
+            Order::Retry(node)
+            | Order::RetryWith(node, _)
+            | Order::Rollback(Some(node))
+            | Order::RollbackDespiteOutage(Some(node)) => Some(node.clone()),
             _ => None,
         };
         let operator = Some(operator.to_owned());
@@ -325,36 +338,19 @@ impl Keeper {
 
 /// Where a plan leads, for the history.
 fn destination(plan: &Plan) -> String {
-    match (Membership::of(plan), etcd_minors::upgraded_by(plan), Stage::of(plan)) {
-        (Some(membership), ..) => membership.to_string(),
-        (_, Some(etcd), _) => format!("to etcd {etcd}"),
-        (.., Some(stage)) => format!("back to {} ({})", plan.to_version, stage.subject()),
-        _ if plan.policy.maintenance.is_some() => {
-            format!("with {}", maintenance::described(&plan.policy).unwrap_or_default())
-        }
-        _ => format!("to {}", plan.to_version),
+    match StopKind::of(plan) {
+        StopKind::Upgrade => format!("to {}", plan.to_version),
+        StopKind::Etcd(etcd) => format!("to etcd {etcd}"),
+        StopKind::Membership(membership) => membership.to_string(),
+        StopKind::Undo(stage) => format!("back to {} ({})", plan.to_version, stage.subject()),
+        StopKind::Maintenance => format!("with {}", maintenance::described(&plan.policy).unwrap_or_default()),
     }
 }
 
 impl State {
     /// The upgrade that can be undone now.
     pub(super) fn undo_offer(&self) -> Option<UndoOffer> {
-        UndoOffer::after(self.saved.rollouts.values().rev())
-    }
-
-    /// The policy for a plan that follows the stored rollouts. Refuses an undo that does not fit them.
-    fn in_turn(
-        &self,
-        target: KubernetesVersion,
-        policy: &Policy,
-        now_ms: u64,
-    ) -> Result<Policy, Vec<Refusal>> {
-        if let Some(refusal) = UndoOffer::refusal(self.undo_offer(), target, policy, now_ms) {
-            return Err(vec![refusal]);
-        }
-        let (generation, number) =
-            self.saved.newest().map_or((0, 1), |(number, last)| (last.next_generation(), number + 1));
-        Ok(policy.numbered(generation, number))
+        UndoOffer::after(self.saved.rollouts.values())
     }
 
     /// Converts an operator's command to an event. Also returns the kind and the text of the
@@ -404,6 +400,15 @@ impl State {
         Some((Event::HarmAccepted { worse }, text))
     }
 
+    /// Fails if the order is a rollback that would wait for etcd's quorum, by the last reports.
+    fn refuse_outage(&self, order: &Order) -> Result<()> {
+        let Order::Rollback(node) = order else { return Ok(()) };
+        let ordered = self.require_rollout()?.1.after(&Event::RollbackOrdered { node: node.clone() })?;
+        ordered
+            .rollback_outage(self.facts.report())
+            .map_or(Ok(()), |hold| Err(KeeperError::NotNow(hold.to_string())))
+    }
+
     /// Fails if the order changes a step that the node's agent accepts only as it was signed.
     fn refuse_unsigned_options(&self, order: &Order) -> Result<()> {
         let Order::RetryWith(node, options) = order else { return Ok(()) };
@@ -425,8 +430,8 @@ impl State {
         }
     }
 
-    /// Returns whether the current rollback is waiting for a signature or for a lost node. A node
-    /// is lost in two cases:
+    /// Returns whether the current rollback is waiting for a signature, for etcd's quorum or for a
+    /// lost node. A node is lost in two cases:
     ///
     /// - Its agent has been disconnected for more than [`MAX_RECONNECT_S`] seconds.
     /// - Its agent is disconnected and its certificate was revoked.
@@ -438,7 +443,9 @@ impl State {
             !self.sessions.has(node) && (self.dismissed(node) || absent_ms > MAX_RECONNECT_S * 1000)
         };
         let is_stuck = |node: &NodeName| {
-            is_lost(node) || self.missing_signatures(node, Purpose::RollBack, now_ms).is_some()
+            is_lost(node)
+                || matches!(self.holding.reason(), Some(Hold::Quorum { .. } | Hold::Silent(_)))
+                || self.missing_signatures(node, Purpose::RollBack, now_ms).is_some()
         };
         self.rollout().is_some_and(|rollout| rollout.rollback_is_stuck(is_stuck))
     }

@@ -14,11 +14,11 @@ use std::time::Duration;
 
 use liftlock_core::counted;
 use liftlock_core::history::{HistoryKind, HistoryRecord};
-use liftlock_core::plan::etcd_minors;
 use liftlock_core::plan::membership::Membership;
 use liftlock_core::plan::path::{make_etcd_stop, make_stop};
 use liftlock_core::plan::replace::replacement;
 use liftlock_core::plan::replace::surge;
+use liftlock_core::plan::stop_kind::StopKind;
 use liftlock_core::rollout::budget::Wait;
 use liftlock_core::rollout::path_progress::{PathProgress, Stop};
 use liftlock_core::rollout::{Event, Phase, Rollout};
@@ -123,7 +123,8 @@ impl Keeper {
                     rollout.with_path(reached.path.following()).with_conduct(reached.conduct.clone());
                 let rollout = rollout.with_document(reached.document.clone());
                 let rollout = rollout.with_file_baseline(state.facts.report(), Some(&reached));
-                let rollout = rollout.with_baseline(reached.baseline.clone());
+                let rollout =
+                    rollout.with_baseline(reached.baseline.clone()).with_api_servers(state.facts.report());
                 self.begin(state, number, &reached, rollout)?;
                 Ok(true)
             }
@@ -140,10 +141,12 @@ impl Keeper {
         let ended = reached.after(&Event::NextStopStarted { at_ms: rollout.started_at_ms })?;
         let (path, plan) = (&reached.path, &rollout.plan);
         let nodes = counted(plan.nodes.len(), "node");
-        let on = match (Membership::of(plan), etcd_minors::upgraded_by(plan)) {
-            (Some(membership), _) => format!("next: {membership}"),
-            (None, Some(etcd)) => format!("next: etcd {etcd} on {nodes}"),
-            (None, None) => format!("next: {} on {nodes}", plan.to_version),
+        let on = match plan.stop_kind() {
+            StopKind::Membership(membership) => format!("next: {membership}"),
+            StopKind::Etcd(etcd) => format!("next: etcd {etcd} on {nodes}"),
+            StopKind::Upgrade | StopKind::Undo(_) | StopKind::Maintenance => {
+                format!("next: {} on {nodes}", plan.to_version)
+            }
         };
         let text =
             format!("reached stop {} of {} ({}); {on}", path.stop, path.stops(), reached.plan.to_version);
@@ -166,7 +169,7 @@ impl Keeper {
             return Ok(());
         }
         let target = reached.target();
-        let anew = if reached.plan.policy.undoes.is_some() {
+        let anew = if reached.plan.policy.kind.is_undo() {
             "Or plan the rest anew with `liftlock abort` and `liftlock undo`".to_owned()
         } else {
             format!(

@@ -8,6 +8,7 @@ use liftlock_core::cluster::{ClusterReport, MAX_RECONNECT_S};
 use liftlock_core::history::{HistoryKind, HistoryRecord};
 use liftlock_core::messages::{self, Live};
 use liftlock_core::plan::catalogue::Catalogue;
+use liftlock_core::plan::coordinator_node;
 use liftlock_core::plan::gates::{ROLLOUT_ACTIVE, Verdict, When};
 use liftlock_core::plan::path::{Path, gates_on_the_way};
 use liftlock_core::plan::planning::refuse_unknown_gates;
@@ -128,6 +129,11 @@ impl Keeper {
     /// map lists the affected nodes for each setting.
     pub fn edits_on(&self, path: &Path) -> BTreeMap<Edit, Vec<NodeName>> {
         path.edits(&self.report())
+    }
+
+    /// What this path means for the coordinator's own node, if anything.
+    pub fn coordinator_note(&self, path: &Path) -> Option<String> {
+        coordinator_node::note(path, &self.report())
     }
 
     /// Lists every node that has an agent or a Node object. If a node has not sent facts since its

@@ -138,7 +138,7 @@ impl Keeper {
         let end = match rollout.phase() {
             Phase::Aborted => "aborted",
             Phase::RolledBack => "rolled back",
-            _ => rollout.plan.policy.done_as(),
+            _ => rollout.plan.policy.kind.done_as(),
         };
         let text = format!("the rollout has ended: {end}");
         HistoryRecord { plan: Some(rollout.plan.id.clone()), ..self.record(HistoryKind::RolloutEnded, text) }

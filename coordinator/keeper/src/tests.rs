@@ -44,10 +44,12 @@ mod hold;
 mod hook_orders;
 mod jumps;
 mod late_edits;
+mod lives;
 mod marks;
 mod path;
 mod plans;
 mod preparation;
+mod rollback_quorum;
 mod size;
 mod turns;
 

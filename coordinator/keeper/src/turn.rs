@@ -123,6 +123,10 @@ impl Turn<'_> {
         state.send(node, ToAgent::Welcome(welcome));
         state.ask([node.clone()], false, 0);
         state.forget_taint_update_on_reconnect(node);
+        // etcd may have lost a member while the rollback waited for this agent.
+        if state.rollout().is_some_and(|rollout| rollout.rollback_needs_quorum(node, state.facts.report())) {
+            state.reset_gate_recheck();
+        }
         if let Some(held) = held {
             keeper.handle_held_lease(state, node, held);
         }

@@ -63,6 +63,8 @@ pub(super) struct Planned {
     asked: MakePlanRequest,
     terms: Option<v1::Terms>,
     pub(super) signer_keys: Vec<String>,
+    /// Whether agents require more signatures than one command can give.
+    pub(super) needs_other_signers: bool,
 }
 
 impl Planned {
@@ -76,8 +78,16 @@ impl Planned {
         let mut answer = older_coordinator::make_plan(client, &asked).await?;
         let (plan, onward, conduct) = (answer.plan.clone(), answer.onward.clone(), asked.conduct.clone());
         let (terms, signer_keys) = (answer.terms.take(), std::mem::take(&mut answer.signer_keys));
+        let needs_other_signers = answer.signatures_required > 1;
         let view = PlanAnswerView::new(answer, conduct.clone())?;
-        Ok(Self { order: ApplyRequest { plan, onward, conduct, document }, view, asked, terms, signer_keys })
+        Ok(Self {
+            order: ApplyRequest { plan, onward, conduct, document },
+            view,
+            asked,
+            terms,
+            signer_keys,
+            needs_other_signers,
+        })
     }
 
     /// Returns the plans and settings for the operator to sign. Fails if the last plan does not
@@ -91,7 +101,7 @@ impl Planned {
             // A request to replace a node does not specify a version, because the cluster keeps its
             // version.
             let target = self.asked.to_version.parse().unwrap_or(plan.from_version);
-            plan.policy.numbered(0, 0) == policy && plan.to_version == target
+            plan.policy.as_asked() == policy && plan.to_version == target
         };
         if !proposal.plans.last().is_some_and(is_asked) {
             let why = "cannot sign the plan that the coordinator returned, because its target version or \
@@ -162,7 +172,13 @@ impl StartArgs {
     ) -> Result<(), CliError> {
         let signer =
             self.signing.signer()?.or_else(|| self.signing.own_signer(context, &planned.signer_keys));
-        if planned.view.plan.is_none() || (signer.is_none() && !planned.signer_keys.is_empty()) {
+        if planned.view.plan.is_none() {
+            return Ok(());
+        }
+        if planned.needs_other_signers || (signer.is_none() && !planned.signer_keys.is_empty()) {
+            output::note(
+                "The data is not checked yet. The rollout checks it once it has all signatures, before it changes a node.",
+            );
             return Ok(());
         }
         self.confirm.check()?;

@@ -4,7 +4,7 @@ use clap::Args;
 use liftlock_core::plan::maintenance::described;
 use liftlock_proto::maintenance::Maintenance;
 use liftlock_proto::name::NodeName;
-use liftlock_proto::plan::Policy;
+use liftlock_proto::plan::{PlanKind, Policy};
 use liftlock_proto::v1::MakePlanRequest;
 use liftlock_view::counted;
 
@@ -38,8 +38,8 @@ pub struct MaintainArgs {
 pub(crate) async fn run(context: &CliContext, args: MaintainArgs) -> Result<Exit, CliError> {
     let MaintainArgs { nodes, selector, renew_certificates, system, settings, start } = args;
     let (policy, conduct) = settings.read()?;
-    let maintenance = Some(Maintenance { nodes, selector, renew_certificates, number: 0 });
-    let policy = system.set_in(Policy { maintenance, ..policy });
+    let kind = PlanKind::Maintenance(Maintenance { nodes, selector, renew_certificates, number: 0 });
+    let policy = system.set_in(Policy { kind, ..policy });
     if described(&policy).is_none() {
         let why = "say what to do, with --runtime, --system-updates, --reboot or --renew-certificates";
         return Err(CliError::Usage(why.to_owned()));

@@ -5,7 +5,7 @@
 use clap::Args;
 use liftlock_identity::clock::{Clock as _, SystemClock};
 use liftlock_proto::name::NodeName;
-use liftlock_proto::plan::{OnFailure, Policy};
+use liftlock_proto::plan::{OnFailure, PlanKind, Policy};
 use liftlock_proto::v1::preview_request::Order;
 use liftlock_proto::v1::{
     AbortRequest, DrainOptions, EditRequest, GetProposalRequest, GetRequest, NodePhase, PauseRequest,
@@ -105,7 +105,8 @@ pub struct RollbackArgs {
     #[command(flatten)]
     signing: SignArgs,
     /// With `data-loss`, roll the cluster back even if the earlier API server cannot read all data.
-    #[arg(long, value_name = "NAME", value_parser = ["data-loss"], ignore_case = true)]
+    /// With `api-outage`, roll control planes back even if etcd has no quorum while they restart.
+    #[arg(long, value_name = "NAME", value_parser = ["data-loss", "api-outage"], value_delimiter = ',', ignore_case = true)]
     accept: Vec<String>,
 }
 
@@ -192,8 +193,12 @@ pub(crate) async fn retry(context: &CliContext, args: RetryArgs) -> Result<Exit,
 
 pub(crate) async fn rollback(context: &CliContext, args: RollbackArgs) -> Result<Exit, CliError> {
     let RollbackArgs { scope: Scope { node, named, cluster }, order, signing, accept } = args;
-    let request = RollbackRequest { node: node.or(named).map(String::from).unwrap_or_default() };
-    if cluster && !accept.iter().any(|gate| gate.eq_ignore_ascii_case("data-loss")) {
+    let accepts = |name: &str| accept.iter().any(|gate| gate.eq_ignore_ascii_case(name));
+    let request = RollbackRequest {
+        node: node.or(named).map(String::from).unwrap_or_default(),
+        accept_api_outage: accepts("api-outage"),
+    };
+    if cluster && !accepts("data-loss") {
         let mut client = context.connect_options.connect().await?;
         // A rollback that the coordinator refuses needs no rehearsal.
         preview(&mut client, &Order::Rollback(request.clone()), Paint::OFF).await?;
@@ -266,8 +271,9 @@ const UNSIGNED: &str = "warning: this rollback will stop at the first upgraded n
 async fn keys_needed(client: &mut Client, node: &str) -> Result<Option<Vec<String>>, CliError> {
     let rollout = client.get(GetRequest::default()).await?.into_inner();
     let policy = Policy::try_from(rollout.plan.and_then(|plan| plan.policy).unwrap_or_default())?;
+    let ends_as_done = matches!(policy.kind, PlanKind::Undo { .. } | PlanKind::Maintenance(_));
     let is_undone = |one: &RolloutNode| {
-        (one.phase() == NodePhase::Raised || (one.phase() == NodePhase::Done && !policy.is_upgrade()))
+        (one.phase() == NodePhase::Raised || (one.phase() == NodePhase::Done && ends_as_done))
             && (node.is_empty() || one.name == node)
     };
     if !rollout.nodes.iter().any(is_undone) {

@@ -54,6 +54,14 @@ pub(super) async fn run(
                 .to_owned(),
         ));
     }
+    if planned.needs_other_signers {
+        return Err(CliError::Refused(
+            "the agents require several signatures, and only a rollout can collect them. Hint: Run `liftlock apply \
+             VERSION --detach` and `liftlock pause`, and then let the others run `liftlock approve`. The nodes \
+             rehearse, and none changes before `liftlock resume`"
+                .to_owned(),
+        ));
+    }
     let approved = match signer {
         Some(signer) => Some(sign(planned, signer, digests).await?),
         None if planned.signer_keys.is_empty() => None,

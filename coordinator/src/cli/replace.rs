@@ -7,7 +7,7 @@
 
 use clap::Args;
 use liftlock_proto::name::NodeName;
-use liftlock_proto::plan::{Policy, Replacement};
+use liftlock_proto::plan::{PlanKind, Policy, Replacement};
 use liftlock_proto::v1::MakePlanRequest;
 
 use crate::cli::apply::{Planned, StartArgs};
@@ -29,9 +29,9 @@ pub struct ReplaceArgs {
     #[command(flatten)]
     start: StartArgs,
     /// Replace the node even if these gates are closed. Possible gates: api-outage,
-    /// drain-only-node, drain-will-halt, node-is-gone, kured-lock, storage-degraded,
-    /// workloads-worse. Accept node-is-gone only if the node OLD is switched off permanently. This
-    /// option can be repeated.
+    /// drain-only-node, drain-will-halt, node-is-gone, runs-coordinator, alerts-firing, kured-lock,
+    /// storage-degraded, workloads-worse. Accept node-is-gone only if the node OLD is switched off
+    /// permanently. This option can be repeated.
     #[arg(long, help_heading = "Policy", value_name = "NAME,…", value_delimiter = ',')]
     accept: Vec<String>,
     #[command(flatten)]
@@ -44,7 +44,7 @@ impl ReplaceArgs {
     fn request(&self) -> MakePlanRequest {
         let policy = Policy {
             accepted: self.accept.clone(),
-            replacement: Some(Replacement { old: self.old.clone(), with: self.with.clone() }),
+            kind: PlanKind::Replacement(Replacement { old: self.old.clone(), with: self.with.clone() }),
             ..self.shared.set_in(Policy::default())
         };
         MakePlanRequest { to_version: String::new(), policy: Some(policy.into()), conduct: None }

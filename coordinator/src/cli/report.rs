@@ -28,8 +28,8 @@ pub struct ReportArgs {
     /// The plan's id, as `liftlock history` shows it [default: the newest rollout].
     #[arg(value_name = "PLAN", default_value = "", hide_default_value = true, value_parser = plan_or_node::plan)]
     plan: String,
-    /// Which run of PLAN, counted from 1. A plan runs again if you apply it after an abort or a
-    /// rollback [default: the newest].
+    /// Which run of PLAN, counted from 1. Only coordinators up to 0.2.0 ran a plan several
+    /// times under one ID [default: the newest].
     #[arg(long, value_name = "N", requires = "plan", value_parser = clap::value_parser!(u32).range(1..))]
     run: Option<u32>,
     /// The HTML file to write; `-` is standard output.

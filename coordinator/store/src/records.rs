@@ -200,6 +200,10 @@ struct Head {
     despite_storage: BTreeSet<NodeName>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     drain_options: BTreeMap<NodeName, DrainOptions>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    api_servers_before: Option<KubernetesVersion>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    despite_quorum: BTreeSet<NodeName>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -598,6 +602,8 @@ impl Head {
             baseline: rollout.baseline.clone(),
             despite_storage: rollout.despite_storage.clone(),
             drain_options: rollout.drain_options.clone(),
+            api_servers_before: rollout.api_servers_before,
+            despite_quorum: rollout.despite_quorum.clone(),
         }
     }
 }
@@ -661,6 +667,8 @@ impl Entries {
             baseline: head.baseline,
             despite_storage: head.despite_storage,
             drain_options: head.drain_options,
+            api_servers_before: head.api_servers_before,
+            despite_quorum: head.despite_quorum,
             known_files: Arc::new(known_files),
         })
     }

@@ -4,9 +4,9 @@
 use std::fmt::Write as _;
 
 use liftlock_core::lists::{LONGEST_LIST, listed};
-use liftlock_core::plan::etcd_minors::{EtcdMinor, upgraded_by};
+use liftlock_core::plan::etcd_minors::EtcdMinor;
 use liftlock_core::plan::maintenance;
-use liftlock_core::plan::membership::Membership;
+use liftlock_core::plan::stop_kind::StopKind;
 use liftlock_core::plan::undo::Stage;
 use liftlock_core::rollout::conduct::Conduct;
 use liftlock_core::rollout::point_of_no_return::{
@@ -58,6 +58,9 @@ pub struct PlanAnswerView {
     /// The Windows nodes. They must be upgraded by hand, because there is no agent for Windows.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub raised_by_hand: Vec<String>,
+    /// What the plans mean for the coordinator's own machine; omitted if they do not disturb it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub coordinator_note: Option<String>,
     /// What the target's programs did on each node; only with `--rehearse`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub rehearsal: Vec<RehearsalView>,
@@ -195,9 +198,8 @@ impl From<v1::Refusal> for RefusalView {
 
 impl From<Plan> for PlanView {
     fn from(plan: Plan) -> Self {
-        let (way_back, etcd) = (point_of_no_return(&plan), upgraded_by(&plan));
+        let (way_back, kind) = (point_of_no_return(&plan), StopKind::of(&plan));
         let etcd_changes = changes_etcd_minor(&plan);
-        let membership = Membership::of(&plan).map(|membership| membership.to_string());
         let point = match &way_back {
             PointOfNoReturn::At { node, step, cause } => Some(PointOfNoReturnView {
                 node: node.to_string(),
@@ -207,8 +209,8 @@ impl From<Plan> for PlanView {
             PointOfNoReturn::Nowhere | PointOfNoReturn::Behind => None,
         };
         Self {
-            undo: Stage::of(&plan),
-            maintenance: plan.policy.maintenance.as_ref().and(maintenance::described(&plan.policy)),
+            undo: kind.stage(),
+            maintenance: maintenance::described(&plan.policy).filter(|_| kind == StopKind::Maintenance),
             risks: policy::risks(&plan),
             unknown_minor: liftlock_core::plan::rehearsal::opens_unknown_minor(&plan),
             id: plan.id.into(),
@@ -220,8 +222,8 @@ impl From<Plan> for PlanView {
             nodes: plan.nodes.into_iter().map(|node| planned_node(node, etcd_changes)).collect(),
             point_of_no_return: point,
             way_back,
-            membership,
-            etcd,
+            membership: kind.membership().map(ToString::to_string),
+            etcd: kind.etcd(),
         }
     }
 }
@@ -256,6 +258,9 @@ fn step_view(step: &Step, source: &PackageSource, etcd_changes: bool) -> StepVie
 impl View for PlanAnswerView {
     fn table(&self, paint: Paint) -> String {
         let mut text = self.each_stop(paint) + &self.left_out() + &self.conduct();
+        if let Some(note) = &self.coordinator_note {
+            let _ = writeln!(text, "{}", paint.paint(Tone::Notice, note));
+        }
         for note in self.plans().filter_map(|plan| plan.unknown_minor.as_ref()) {
             let _ = writeln!(text, "{note}.");
         }
@@ -293,6 +298,7 @@ impl PlanAnswerView {
             addons: answer.addons.into_iter().map(Into::into).collect(),
             edits: answer.edits.into_iter().map(Into::into).collect(),
             raised_by_hand: answer.raised_by_hand,
+            coordinator_note: Some(answer.coordinator_note).filter(|note| !note.is_empty()),
             conduct,
             rehearsal: Vec::new(),
             refusals,

@@ -52,7 +52,7 @@ macro_rules! define_policy_view {
                 Self {
                     $($($name: policy.$name,)+)+
                     failure_budget: policy.workers.failure_budget,
-                    replacement: policy.replacement,
+                    replacement: policy.kind.replacement().cloned(),
                     control_planes: policy.control_planes.nodes,
                     strategy: policy.workers.strategy,
                     on_blocked: policy.on_blocked,
@@ -100,7 +100,7 @@ pub(super) fn risks(plan: &Plan) -> Vec<String> {
     let job_limit_s = policy.job_timeout_seconds.unwrap_or(JOB_TIMEOUT_S);
     let lines = [
         maintenance::described(policy)
-            .filter(|_| policy.maintenance.is_none())
+            .filter(|_| !policy.kind.is_maintenance())
             .map(|work| format!("Each upgraded node also gets: {work}")),
         policy.system_updates.then(|| "System updates cannot be undone, not even by a rollback".to_owned()),
         listed_if_any(policy.wait_for_jobs.iter().map(|selector| format!("\"{selector}\"")))
@@ -118,9 +118,12 @@ pub(super) fn risks(plan: &Plan) -> Vec<String> {
         }),
         policy.plain_drain.then(|| "Drains evict all pods of a workload at once".to_owned()),
         policy.new_pod_first.then(|| "A Deployment with one replica gets its new pod first".to_owned()),
-        listed_if_any(undrained.map(|node| &node.name)).map(|nodes| match policy.undoes {
-            Some(_) => format!("Downgraded without a drain, also if not Ready: {nodes}"),
-            None => format!("Upgraded without a drain: {nodes}"),
+        listed_if_any(undrained.map(|node| &node.name)).map(|nodes| {
+            if policy.kind.is_undo() {
+                format!("Downgraded without a drain, also if not Ready: {nodes}")
+            } else {
+                format!("Upgraded without a drain: {nodes}")
+            }
         }),
         in_full(&policy.ignore_preflight_errors).map(|checks| format!("Ignored preflight checks: {checks}")),
         in_full(&policy.accepted).map(|gates| format!("Accepted gates: {gates}")),

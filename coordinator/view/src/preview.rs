@@ -10,7 +10,7 @@ use liftlock_core::rollout::point_of_no_return::{
 use liftlock_proto::convert::MessageError;
 use liftlock_proto::maintenance::WantedRuntime;
 use liftlock_proto::name::NodeName;
-use liftlock_proto::plan::{Plan, PlannedNode};
+use liftlock_proto::plan::{Plan, PlanKind, PlannedNode};
 use liftlock_proto::step::Step;
 use liftlock_proto::strategy::Part;
 use liftlock_proto::v1::preview_request::Order;
@@ -28,10 +28,10 @@ pub fn question(order: &Order) -> String {
         Order::Resume(_) => "Resume the rollout?".to_owned(),
         Order::Abort(_) => "End the rollout?".to_owned(),
         Order::Retry(RetryRequest { node, .. }) => format!("Retry {node}?"),
-        Order::Rollback(RollbackRequest { node }) if node.is_empty() => {
+        Order::Rollback(RollbackRequest { node, .. }) if node.is_empty() => {
             "Roll back every changed node?".to_owned()
         }
-        Order::Rollback(RollbackRequest { node }) => format!("Roll back {node}?"),
+        Order::Rollback(RollbackRequest { node, .. }) => format!("Roll back {node}?"),
     }
 }
 
@@ -58,8 +58,11 @@ impl Preview {
         match order {
             Order::Resume(_) | Order::Retry(_) => Ok(self.continuation(paint)),
             Order::Abort(_) => Ok(self.abort_text(paint)),
-            Order::Rollback(RollbackRequest { node }) => match self.rollback_refusal() {
+            Order::Rollback(RollbackRequest { node, accept_api_outage }) => match self.rollback_refusal() {
                 Some(why) if node.is_empty() => Err(why),
+                _ if *accept_api_outage => {
+                    Ok(self.rollback(paint) + "The Kubernetes API may go down meanwhile.\n")
+                }
                 _ => Ok(self.rollback(paint)),
             },
         }
@@ -186,7 +189,7 @@ impl Preview {
         }
         if !self.leaves_no_change() {
             text.push_str("Then the rollout halts until you decide how to continue.\n");
-        } else if !self.plan.policy.is_upgrade() {
+        } else if matches!(self.plan.policy.kind, PlanKind::Undo { .. } | PlanKind::Maintenance(_)) {
             text.push_str("This ends the rollout.\n");
         } else if self.rollout.membership.is_none() {
             let end =

@@ -6,12 +6,13 @@ use std::fmt::Write as _;
 use jiff::Timestamp;
 use liftlock_core::lists::{EXAMPLES, LONGEST_LIST, listed_if_any};
 use liftlock_core::plan::maintenance;
+use liftlock_core::plan::stop_kind::StopKind;
 use liftlock_core::plan::undo::Stage;
 use liftlock_core::rollout::absent::enrol_again;
 use liftlock_core::rollout::cause::Cause;
 use liftlock_core::rollout::window::minutes;
 use liftlock_proto::frozen;
-use liftlock_proto::plan::Role;
+use liftlock_proto::plan::{PlannedNode, Policy, Role};
 use liftlock_proto::v1::{self, NodePhase, RolloutPhase};
 use serde::Serialize;
 
@@ -227,6 +228,10 @@ impl From<v1::Rollout> for RolloutView {
             ..node.into()
         };
         let nodes: Vec<RolloutNodeView> = message.nodes.into_iter().map(in_pool).collect();
+        // A later coordinator may have options and steps that this version cannot read.
+        let policy = Policy::try_from(plan.policy.unwrap_or_default()).unwrap_or_default();
+        let first = plan.nodes.first().and_then(|node| PlannedNode::try_from(node.clone()).ok());
+        let kind = StopKind::of_nodes(&policy.kind, first.as_slice());
         Self {
             accepted: message.accepted_orders.unwrap_or_else(|| likely_orders(phase, &nodes)),
             run: Some(message.run).filter(|run| *run > 1),
@@ -235,9 +240,9 @@ impl From<v1::Rollout> for RolloutView {
             onward,
             plans: non_empty(message.plans),
             membership: non_empty(message.membership),
-            etcd: etcd(&plan),
-            undo: undo(&plan),
-            maintenance: work(&plan),
+            etcd: kind.etcd().map(|release| release.to_string()),
+            undo: kind.stage(),
+            maintenance: maintenance::described(&policy).filter(|_| kind == StopKind::Maintenance),
             undo_until: message.undo_offer.as_ref().and_then(|offer| from_unix_ms(offer.until_ms)),
             undo_to: message.undo_offer.map(|offer| offer.to_version),
             document: non_empty(message.document),
@@ -275,24 +280,6 @@ fn likely_orders(phase: RolloutPhase, nodes: &[RolloutNodeView]) -> v1::Accepted
         rollback: nodes.iter().filter(changed).map(|node| node.name.clone()).collect(),
         rollback_of_all: false,
     }
-}
-
-fn etcd(plan: &v1::Plan) -> Option<String> {
-    plan.nodes.iter().flat_map(|node| &node.steps).find_map(|step| match &step.kind {
-        Some(v1::step::Kind::UpgradeEtcd(upgrade)) => Some(upgrade.release.clone()),
-        _ => None,
-    })
-}
-
-fn work(plan: &v1::Plan) -> Option<String> {
-    maintenance::described(
-        &plan.policy.as_ref().filter(|policy| policy.maintenance.is_some())?.clone().try_into().ok()?,
-    )
-}
-
-fn undo(plan: &v1::Plan) -> Option<Stage> {
-    plan.policy.as_ref()?.undoes.as_ref()?;
-    Some(Stage::of_steps(&liftlock_proto::plan::steps(plan.nodes.first()?.steps.clone()).ok()?))
 }
 
 impl From<v1::Stop> for StopView {

@@ -13,7 +13,7 @@ use liftlock_core::rollout::window::{Day, Window};
 use liftlock_document as document;
 use liftlock_proto::blocked::OnBlocked;
 use liftlock_proto::packages::PackageSource;
-use liftlock_proto::plan::{OnFailure, Plan, PlannedNode, Policy, Replacement, Role};
+use liftlock_proto::plan::{OnFailure, Plan, PlanKind, PlannedNode, Policy, Replacement, Role};
 use liftlock_proto::v1;
 use liftlock_proto::version::KubernetesVersion;
 use liftlock_proto::workers::{Canary, Place, PlannedPool, Workers};
@@ -295,8 +295,8 @@ fn plan_summary_shows_the_options_that_can_lose_data() {
 
 #[test]
 fn plan_of_a_replacement_does_not_suggest_the_on_failure_flag() {
-    let replacement = Some(Replacement { old: "w1".parse().unwrap(), with: "n1".parse().unwrap() });
-    let plan = plan_between("v1.20.2", "v1.20.2", Policy { replacement, ..Policy::default() });
+    let kind = PlanKind::Replacement(Replacement { old: "w1".parse().unwrap(), with: "n1".parse().unwrap() });
+    let plan = plan_between("v1.20.2", "v1.20.2", Policy { kind, ..Policy::default() });
     let summary = PlanView::from(plan).summary(Paint::OFF);
     assert!(summary.contains("the replacement halts") && !summary.contains("--on-failure"), "{summary}");
 }

@@ -32,21 +32,23 @@ no agent can check a condition, the condition counts as unknown, never as true. 
 `coordinator/core/src/plan/minors.toml` lists what each minor version of Kubernetes removes and
 requires, with the sources.
 
+- **for**: the kinds of plan that the gate applies to, and whether `liftlock check` answers it. A
+  renewal is maintenance with only `--renew-certificates`.
 - **accept**: whether `--accept NAME` overrides the gate: `yes`, `no`, or `unknown` (only if the
   condition is unknown).
 - **again**: whether the gate is checked again during the upgrade: before each of the `nodes`, or
   only before each of the `workers`.
 
-| gate | condition | accept | again |
-|---|---|---|---|
+| gate | condition | for | accept | again |
+|---|---|---|---|---|
 ";
 
 const REQUEST_GATES: &str = "
 The following gates are checked when a plan is made. Most of them depend on the plan's settings, or
 apply only if nodes are replaced. `liftlock gates` does not show them.
 
-| gate | condition | accept |
-|---|---|---|
+| gate | condition | for | accept |
+|---|---|---|---|
 ";
 
 /// A row of an option is repeated if it has at most this many bytes. A link would be no shorter.
@@ -80,11 +82,19 @@ pub fn reference() -> String {
             When::Between => "nodes",
             When::BeforeWorkers => "workers",
         };
-        let _ = writeln!(page, "| `{}` | {} | {accept} | {again} |", gate.name, gate.about);
+        let _ =
+            writeln!(page, "| `{}` | {} | {} | {accept} | {again} |", gate.name, gate.about, occasions(gate));
     }
     page.push_str(REQUEST_GATES);
     for gate in gates::request::ALL {
-        let _ = writeln!(page, "| `{}` | {} | {} |", gate.name, gate.about, accept(gate.acceptable));
+        let _ = writeln!(
+            page,
+            "| `{}` | {} | {} | {} |",
+            gate.name,
+            gate.about,
+            occasions(gate),
+            accept(gate.acceptable)
+        );
     }
     program(&mut page, liftlock_agent::command_line::command());
     for (name, file) in [
@@ -94,6 +104,10 @@ pub fn reference() -> String {
         let _ = write!(page, "\n## {name}\n\n```toml\n{file}```\n");
     }
     page
+}
+
+fn occasions(gate: &gates::Gate) -> String {
+    gate.occasions.iter().map(|occasion| occasion.name()).collect::<Vec<_>>().join(", ")
 }
 
 fn accept(acceptable: Acceptable) -> &'static str {

@@ -3,19 +3,19 @@
 use liftlock_model::runtime_service::NEW_RUNTIME;
 use liftlock_model::{Machine, NEW_KERNEL, RENEWED};
 use liftlock_proto::maintenance::{Maintenance, RebootPolicy, WantedRuntime};
-use liftlock_proto::plan::Policy;
+use liftlock_proto::plan::{PlanKind, Policy};
 
 /// The steps that only maintenance has.
 pub const STEPS: [&str; 4] = ["upgrade-runtime", "update-system", "reboot", "renew-certificates"];
 
 /// Adds all of [`STEPS`] to a policy.
 pub(super) fn policy(policy: Policy) -> Policy {
-    let maintenance = Some(Maintenance { renew_certificates: true, ..Maintenance::default() });
+    let kind = PlanKind::Maintenance(Maintenance { renew_certificates: true, ..Maintenance::default() });
     Policy {
         runtime: WantedRuntime::Latest,
         system_updates: true,
         reboot: RebootPolicy::IfNeeded,
-        maintenance,
+        kind,
         ..policy
     }
 }

@@ -10,6 +10,7 @@ use liftlock_agent::session::AgentContext;
 use liftlock_agent_node::redeploy::import::import;
 use liftlock_agent_steps as steps;
 use liftlock_core::plan::gates::request::WORKLOADS_WORSE;
+use liftlock_core::plan::stop_kind::StopKind;
 use liftlock_core::plan::undo::Stage;
 use liftlock_document::UpgradePlan;
 use liftlock_identity::authority::Authority;
@@ -1225,7 +1226,7 @@ impl<'a> Simulation<'a> {
             return vec!["there is no such node".to_owned()];
         };
         let stage = plan
-            .and_then(|plan| Stage::of(&Plan::try_from(plan.clone()).ok()?))
+            .and_then(|plan| StopKind::of(&Plan::try_from(plan.clone()).ok()?).stage())
             .filter(|_| node.control_plane);
         let version = |program| stage.map_or(target, |stage| undo::version_after(stage, program));
         let cordoned = self.schedule.cordoned.as_deref() == Some(name);

@@ -13,7 +13,7 @@ use std::time::Duration;
 use liftlock_core::rollout::conduct::Conduct;
 use liftlock_proto::blocked::OnBlocked;
 use liftlock_proto::name::NodeName;
-use liftlock_proto::plan::{OnFailure, Policy, Replacement};
+use liftlock_proto::plan::{OnFailure, PlanKind, Policy, Replacement};
 use liftlock_proto::version::KubernetesVersion;
 use liftlock_proto::workers::{Canary, Pool, Share, Workers};
 
@@ -299,7 +299,7 @@ impl Schedule {
 
     /// The policy of the undo. The model has no API server that could check the data.
     pub(super) fn undo_policy(&self) -> Policy {
-        let mut policy = Policy { undoes: Some(LATER), ..self.policy() };
+        let mut policy = Policy { kind: PlanKind::Undo { from: LATER }, ..self.policy() };
         policy.accepted.push("data-loss".to_owned());
         policy
     }

@@ -5,7 +5,7 @@ use liftlock_model::runtime_service::{Flaw, NEW_RUNTIME, OLD_RUNTIME};
 use liftlock_model::sequence::{maintain, under_lease};
 use liftlock_model::{Machine, RENEWED, Twin};
 use liftlock_proto::maintenance::{Maintenance, RebootPolicy};
-use liftlock_proto::plan::{Policy, Role};
+use liftlock_proto::plan::{PlanKind, Policy, Role};
 use liftlock_proto::step::Step;
 use liftlock_testing::sample::Sample;
 
@@ -20,7 +20,7 @@ fn everything() -> Policy {
         runtime: "2.1".parse().unwrap(),
         system_updates: true,
         reboot: RebootPolicy::Always,
-        maintenance: Some(Maintenance { renew_certificates: true, ..Maintenance::default() }),
+        kind: PlanKind::Maintenance(Maintenance { renew_certificates: true, ..Maintenance::default() }),
         accepted: vec!["api-outage".to_owned()],
         ..Policy::default()
     }
@@ -86,7 +86,7 @@ fn each_step_completes_after_a_fault_at_each_of_its_points() {
 
 #[test]
 fn upgrade_with_maintenance_completes_after_a_fault() {
-    let policy = Policy { maintenance: None, ..everything() };
+    let policy = Policy { kind: PlanKind::Upgrade, ..everything() };
     let leased = Leased {
         steps: under_lease(Role::FirstControlPlane, TO, &policy, None),
         ..leased(3, "cp1", &policy)

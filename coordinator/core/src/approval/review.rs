@@ -8,7 +8,7 @@
 use liftlock_proto::blocked::OnBlocked;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::node_hooks::NodeMoment;
-use liftlock_proto::plan::{Plan, PlannedNode, Policy};
+use liftlock_proto::plan::{Plan, PlanKind, PlannedNode, Policy};
 use liftlock_proto::step::Step;
 use liftlock_proto::version::KubernetesVersion;
 use liftlock_trust::encryption::Recipient;
@@ -40,9 +40,13 @@ impl Proposal {
                     first.id, plan.id
                 ));
             }
-            let is_on_the_way = match plan.policy.undoes {
-                Some(from) => plan.to_version == last.to_version && undo::is_possible(from, plan.to_version),
-                None => (plan.from_version..=last.to_version).contains(&plan.to_version),
+            let is_on_the_way = match plan.policy.kind {
+                PlanKind::Undo { from } => {
+                    plan.to_version == last.to_version && undo::is_possible(from, plan.to_version)
+                }
+                PlanKind::Upgrade | PlanKind::Maintenance(_) | PlanKind::Replacement(_) => {
+                    (plan.from_version..=last.to_version).contains(&plan.to_version)
+                }
             };
             if !is_on_the_way {
                 return Some(format!(
@@ -89,11 +93,12 @@ fn is_step_allowed(step: &Step, planned: &PlannedNode, plan: &Plan) -> bool {
     let comes_after =
         |wanted: fn(&Step) -> bool| planned.steps.iter().take_while(|own| *own != step).any(wanted);
     let is_backed_up = || comes_after(|step| matches!(step, Step::BackUpNode { .. }));
-    let may_go_back = || policy.undoes.is_some() && is_backed_up();
+    let may_go_back = || policy.kind.is_undo() && is_backed_up();
     // Maintenance installs no Kubernetes, and a kubelet may be older than the cluster.
-    let is_target = |version: &KubernetesVersion| version == &plan.to_version && policy.maintenance.is_none();
+    let is_target =
+        |version: &KubernetesVersion| version == &plan.to_version && !policy.kind.is_maintenance();
     let is_kubelets = |version: &KubernetesVersion| {
-        is_target(version) || (policy.maintenance.is_some() && version.minor <= plan.to_version.minor)
+        is_target(version) || (policy.kind.is_maintenance() && version.minor <= plan.to_version.minor)
     };
     match step {
         Step::RefreshPackages {}
@@ -159,7 +164,7 @@ fn is_step_allowed(step: &Step, planned: &PlannedNode, plan: &Plan) -> bool {
             NodeMoment::AfterNode => *hooks == policy.node_hooks.after,
         },
         Step::KubeadmJoin { version, role, ignore_preflight_errors } => {
-            let is_named = policy.replacement.as_ref().is_some_and(|replacement| replacement.with == *node);
+            let is_named = policy.kind.replacement().is_some_and(|replacement| replacement.with == *node);
             let is_listed =
                 policy.control_planes.nodes.iter().any(|name| name.eq_ignore_ascii_case(node.as_str()));
             let by_strategy =
@@ -177,7 +182,7 @@ fn is_step_allowed(step: &Step, planned: &PlannedNode, plan: &Plan) -> bool {
 }
 
 fn may_leave(policy: &Policy, node: &NodeName) -> bool {
-    match &policy.replacement {
+    match policy.kind.replacement() {
         Some(replacement) => replacement.old == *node,
         None => !policy.workers.strategy.is_in_place() || !policy.control_planes.strategy.is_in_place(),
     }
@@ -191,7 +196,7 @@ mod tests {
 
     use super::*;
     use crate::approval::Terms;
-    use crate::plan::planning::seal;
+    use crate::plan::seal::seal;
     use crate::plan::sequence::{join, leave, under_lease};
 
     const FROM: KubernetesVersion = KubernetesVersion::new(1, 35, 3);

@@ -6,8 +6,6 @@
 //! upgrades only etcd.
 
 use liftlock_proto::etcd_release::EtcdRelease;
-use liftlock_proto::plan::Plan;
-use liftlock_proto::step::Step;
 use liftlock_proto::version::KubernetesVersion;
 
 use crate::cluster::{ControlPlaneReport, Etcd, EtcdMember, EtcdPin};
@@ -162,14 +160,6 @@ pub fn upgrade(cluster: &mut ControlPlaneReport, release: EtcdRelease) {
 /// release can be newer, because a patch release of Kubernetes can include a newer etcd.
 pub fn brought_by(cluster: &ControlPlaneReport, version: KubernetesVersion) -> Option<EtcdRelease> {
     pinned(cluster).or_else(|| minors().of(version.minor)?.images.etcd.parse().ok())
-}
-
-/// The etcd release that a plan installs, if the plan upgrades only etcd.
-pub fn upgraded_by(plan: &Plan) -> Option<EtcdRelease> {
-    plan.nodes.iter().flat_map(|node| &node.steps).find_map(|step| match step {
-        Step::UpgradeEtcd { release, .. } => Some(*release),
-        _ => None,
-    })
 }
 
 /// The release that etcd returns to if the upgrade from `to` to `from` is undone. `None` unless that

@@ -23,11 +23,10 @@ use liftlock_proto::version::KubernetesVersion;
 
 use crate::plan::batches::batches;
 use crate::plan::blocked;
-use crate::plan::etcd_minors;
 use crate::plan::gates;
-use crate::plan::membership::Membership;
 use crate::plan::path::Path;
 use crate::plan::refusal::Refusal;
+use crate::plan::stop_kind::StopKind;
 use crate::plan::undo;
 
 mod crowding;
@@ -301,11 +300,13 @@ pub fn forecast(path: &Path, workloads: &Workloads) -> Forecast {
     let mut findings: Vec<Finding> = Vec::new();
     let mut reported = HashSet::new();
     for (number, plan) in path.plans().enumerate() {
-        let met = match Membership::of(plan) {
+        let met = match StopKind::of(plan) {
             // No node is drained when only etcd is upgraded.
-            None if etcd_minors::upgraded_by(plan).is_some() => Vec::new(),
-            None => raised_in_place(&mut simulation, plan),
-            Some(_) => membership::replaced(&mut simulation, path, number, plan, workloads),
+            StopKind::Etcd(_) => Vec::new(),
+            StopKind::Upgrade | StopKind::Undo(_) | StopKind::Maintenance => {
+                raised_in_place(&mut simulation, plan)
+            }
+            StopKind::Membership(_) => membership::replaced(&mut simulation, path, number, plan, workloads),
         };
         for (name, (workload, pods, what)) in met {
             // Report downtime once for each workload, not for each node, because the simulation

@@ -3,17 +3,15 @@
 use std::collections::BTreeSet;
 
 use liftlock_proto::maintenance::{Maintenance, RebootPolicy, WantedRuntime};
-use liftlock_proto::plan::{Plan, PlannedNode, Policy, Role};
+use liftlock_proto::plan::{Plan, Policy};
 use liftlock_proto::step::Step;
 use liftlock_proto::version::KubernetesVersion;
 
 use crate::cluster::ClusterReport;
 use crate::lists::listed_if_any;
+use crate::plan::gates;
 use crate::plan::gates::request::{LABELS_UNKNOWN, MAINTENANCE};
-use crate::plan::gates::{self, Causes};
-use crate::plan::hook_steps;
-use crate::plan::planning::{fitted, in_order, planned_node, policy_rules, seal};
-use crate::plan::pools::Arrangement;
+use crate::plan::pipeline::{self, Draft};
 use crate::plan::refusal::Refusal;
 use crate::plan::selector::Selector;
 use crate::plan::sequence::{maintain, prepare_system};
@@ -52,7 +50,7 @@ pub(super) fn plan(
     policy: &Policy,
 ) -> Result<Plan, Vec<Refusal>> {
     let everybody = Situation::new(report, version);
-    let cluster = everybody.cluster().ok_or_else(|| vec![Refusal::no_report(everybody.unreported())])?;
+    pipeline::cluster(&everybody, policy)?;
     let mut spared: BTreeSet<_> = report.nodes.keys().cloned().collect();
     for node in selected(&everybody, selection).map_err(|refusal| vec![refusal])? {
         if needs_drain(node, policy) || (selection.renew_certificates && node.control_plane()) {
@@ -67,18 +65,10 @@ pub(super) fn plan(
              control planes have certificates to renew"
         )]);
     }
-    let (mut refusals, mut causes) = (policy_rules(&situation, policy), Causes::new());
-    refusals.extend(hook_steps::refusals(&situation, policy));
-    refusals.extend(
-        gates::of_maintenance(policy).flat_map(|gate| gate.refusals(&situation, policy, &mut causes)),
-    );
-    refusals.retain(|refusal| !refusal.is_accepted(policy));
-    if !refusals.is_empty() {
-        return Err(refusals);
-    }
-    let arrangement = Arrangement::of(&situation, &policy.workers);
+    pipeline::admit(pipeline::refusals(&situation, policy), policy)?;
     let only_certificates = policy.clone().changing_systems_like(&Policy::default());
-    let plan = |(node, role): (&Candidate<'_>, Role)| {
+    let mut draft = Draft::new(&situation, policy);
+    for (node, role) in draft.nodes_to_change() {
         let policy = if needs_drain(node, policy) { policy } else { &only_certificates };
         let kubelet = node.kubelet_version().unwrap_or(version);
         let mut prepare = vec![Step::MeasureSpace { role }];
@@ -86,16 +76,9 @@ pub(super) fn plan(
             prepare.push(Step::RefreshPackages {});
         }
         prepare.extend(prepare_system(kubelet, policy));
-        let steps = fitted(maintain(role, kubelet, policy), node, cluster, &arrangement, policy);
-        PlannedNode {
-            place: arrangement.place(node.name),
-            ..planned_node(node.name, node.agent(), role, version, prepare, steps)
-        }
-    };
-    let mut planned: Vec<_> =
-        in_order(&situation, &arrangement).into_iter().filter(|(node, _)| !node.spared).map(plan).collect();
-    hook_steps::insert(&mut planned, policy, version, version);
-    seal(version, version, planned, policy, arrangement.pools)
+        draft.push(node, role, prepare, maintain(role, kubelet, policy));
+    }
+    draft.seal(version)
 }
 
 fn selected<'s, 'a>(

@@ -28,9 +28,13 @@ pub struct Membership {
 impl Membership {
     /// The nodes that join and leave in this plan; `None` if it upgrades nodes in place.
     pub fn of(plan: &Plan) -> Option<Self> {
-        let parts = plan.nodes.iter().map(|node| (&node.name, node.part()));
+        Self::of_nodes(&plan.nodes)
+    }
+
+    pub(super) fn of_nodes(nodes: &[PlannedNode]) -> Option<Self> {
+        let parts = nodes.iter().map(|node| (&node.name, node.part()));
         let mut membership = Self::of_parts(parts)?;
-        for node in plan.nodes.iter().flat_map(removed_by) {
+        for node in nodes.iter().flat_map(removed_by) {
             if !membership.leaves.contains(node) {
                 membership.leaves.push(node.clone());
             }

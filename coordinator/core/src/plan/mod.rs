@@ -1,7 +1,8 @@
 //! Everything that happens before an upgrade starts:
 //!
 //! - [`gates`] checks whether the upgrade can start.
-//! - [`planning`] makes plans that upgrade nodes in place.
+//! - [`planning`], [`undo`] and [`maintenance`] choose the nodes and steps for changes in place.
+//!   `pipeline` makes plans of them.
 //! - [`replace`] makes plans that replace nodes with other machines.
 //! - [`path`] combines several plans.
 //! - [`rehearsal`] decides what follows from the rehearsal on each node.
@@ -13,6 +14,7 @@ pub mod batches;
 pub mod blocked;
 pub mod catalogue;
 pub mod check;
+pub mod coordinator_node;
 pub mod etcd_minors;
 pub mod follow;
 pub mod forecast;
@@ -23,13 +25,16 @@ pub mod maintenance;
 pub mod membership;
 pub mod minors;
 pub mod path;
+mod pipeline;
 pub mod planning;
 pub mod pools;
 pub mod rehearsal;
 pub mod replace;
+pub mod seal;
 pub mod selector;
 pub mod sequence;
 pub mod situation;
+pub mod stop_kind;
 mod strategy;
 pub mod undo;
 

@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use liftlock_proto::etcd_release::EtcdRelease;
 use liftlock_proto::limits::MAX_NODES;
 use liftlock_proto::name::NodeName;
-use liftlock_proto::plan::{Plan, Policy};
+use liftlock_proto::plan::{Plan, PlanKind, Policy};
 use liftlock_proto::step::Step;
 use liftlock_proto::version::KubernetesVersion;
 
@@ -35,7 +35,7 @@ use crate::plan::catalogue::Catalogue;
 use crate::plan::etcd_minors::{self, EtcdMinor};
 use crate::plan::gates::kubelets::is_too_old;
 use crate::plan::gates::{self, Causes, Gate, Verdict};
-use crate::plan::planning::{is_sealed, plan_for, plan_for_etcd};
+use crate::plan::planning::{plan_for, plan_for_etcd};
 use crate::plan::refusal::Refusal;
 use crate::plan::replace::replacement;
 use crate::plan::replace::surge;
@@ -67,12 +67,6 @@ impl Path {
         (self.first.from_version, self.last().to_version)
     }
 
-    /// Returns the first plan whose content does not match its hash. Such a plan was changed in
-    /// transit.
-    pub fn unsealed(&self) -> Option<&Plan> {
-        self.plans().find(|plan| !is_sealed(plan))
-    }
-
     /// Whether both paths have the same plans.
     pub fn is(&self, other: &Self) -> bool {
         self.plans().map(|plan| &plan.hash).eq(other.plans().map(|plan| &plan.hash))
@@ -98,7 +92,7 @@ impl Path {
     pub fn edits(&self, report: &ClusterReport) -> BTreeMap<Edit, Vec<NodeName>> {
         let mut found = BTreeMap::<_, Vec<NodeName>>::new();
         for planned in
-            self.plans().filter(|plan| plan.policy.maintenance.is_none()).flat_map(|plan| &plan.nodes)
+            self.plans().filter(|plan| !plan.policy.kind.is_maintenance()).flat_map(|plan| &plan.nodes)
         {
             let edits =
                 report.agent(&planned.name).and_then(|agent| agent.findings.edits.as_ref()?.as_ref().ok());
@@ -134,18 +128,24 @@ pub fn make_path(
         );
         return Err(vec![Refusal::of(&gates::request::CLUSTER_SIZE, why)]);
     }
-    if let Some(selection) = &policy.maintenance {
-        return maintenance::plan(report, target, selection, policy)
-            .map(|first| Path { first, onward: Vec::new() });
-    }
-    if let Some(from) = policy.undoes {
-        return undo::stops(report, from, target, policy, catalogue)
-            .map(|(first, onward)| Path { first, onward });
-    }
-    if let Some(replacement) = &policy.replacement {
-        let plan = replacement::plan(report, target, replacement, policy);
-        return plan.map(|first| Path { first, onward: Vec::new() });
-    }
+    let (first, onward) = match &policy.kind {
+        PlanKind::Upgrade => upgrade_stops(report, target, policy, catalogue)?,
+        PlanKind::Undo { from } => undo::stops(report, *from, target, policy, catalogue)?,
+        PlanKind::Maintenance(selection) => {
+            (maintenance::plan(report, target, selection, policy)?, Vec::new())
+        }
+        PlanKind::Replacement(machines) => (replacement::plan(report, target, machines, policy)?, Vec::new()),
+    };
+    Ok(Path { first, onward })
+}
+
+/// Plans the stops of an upgrade: the first, and the others.
+fn upgrade_stops(
+    report: &ClusterReport,
+    target: KubernetesVersion,
+    policy: &Policy,
+    catalogue: &Catalogue,
+) -> Result<(Plan, Vec<Plan>), Vec<Refusal>> {
     let (mut plans, mut refusals) = (Vec::new(), Vec::new());
     let (mut seen, mut nothing) = (BTreeSet::new(), Vec::new());
     let replaces = strategy::replaces_workers(policy);
@@ -194,7 +194,7 @@ pub fn make_path(
     }
     let mut plans = plans.into_iter();
     let first = plans.next().ok_or(nothing)?;
-    Ok(Path { first, onward: plans.collect() })
+    Ok((first, plans.collect()))
 }
 
 /// Makes the plan for one stop of a path. The argument `after` is the version of the next stop, if
@@ -210,7 +210,7 @@ pub fn make_stop(
     policy: &Policy,
     catalogue: &Catalogue,
 ) -> Result<Plan, Vec<Refusal>> {
-    if let Some(from) = policy.undoes {
+    if let PlanKind::Undo { from } = policy.kind {
         return undo::stops(report, from, version, policy, catalogue).map(|(first, _)| first);
     }
     let all = catalogue.requires(version) && !strategy::replaces_workers(policy);

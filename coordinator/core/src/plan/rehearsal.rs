@@ -11,6 +11,7 @@ use crate::plan::gates::request::{DATA_LOSS, REHEARSAL};
 use crate::plan::gates::{DRIFT, Gate, UNKNOWN_MINOR, unknown_minor_note};
 use crate::plan::minors::minors;
 use crate::plan::refusal::Refusal;
+use crate::plan::stop_kind::StopKind;
 use crate::plan::undo::Stage;
 
 /// Whether the node rehearses as part of its preparation.
@@ -32,7 +33,7 @@ pub fn opens_unknown_minor(plan: &Plan) -> Option<String> {
 pub fn refusals(plan: &Plan, planned: &PlannedNode, rehearsal: &UpgradeRehearsal) -> Vec<Refusal> {
     let (node, version) = (&planned.name, plan.to_version);
     let mut found: Vec<(&Gate, String)> = Vec::new();
-    let is_undo = plan.policy.undoes.is_some();
+    let is_undo = plan.policy.kind.is_undo();
     found.extend(data_loss(version, rehearsal).filter(|_| is_undo).map(|why| (&DATA_LOSS, why)));
     for check in &rehearsal.checks {
         let RehearsalCheck { subject, text, setting, file, changes, .. } = check;
@@ -61,7 +62,7 @@ pub fn refusals(plan: &Plan, planned: &PlannedNode, rehearsal: &UpgradeRehearsal
     };
     let must_read = version.minor < plan.from_version.minor
         && planned.role == Role::FirstControlPlane
-        && Stage::of(plan) != Some(Stage::Etcd);
+        && StopKind::of(plan) != StopKind::Undo(Stage::Etcd);
     if must_read && found.is_empty() && !has_passed(&STORED_OBJECTS) {
         let why = message::joined(&gaps(rehearsal));
         found.push((

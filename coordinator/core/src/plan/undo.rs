@@ -18,13 +18,11 @@ use liftlock_proto::version::KubernetesVersion;
 
 use crate::cluster::{ClusterReport, ControlPlaneReport};
 use crate::plan::catalogue::Catalogue;
-use crate::plan::gates::{self, Causes};
-use crate::plan::planning::{fitted, in_order, planned_node, policy_rules, seal};
-use crate::plan::pools::{Arrangement, pool_of};
+use crate::plan::pipeline::{self, Draft};
 use crate::plan::refusal::Refusal;
 use crate::plan::sequence::{back_up, drain, prepare, prepare_etcd};
 use crate::plan::situation::{Candidate, Situation};
-use crate::plan::{addons, etcd_minors, hook_steps};
+use crate::plan::{etcd_minors, gates};
 
 /// The minor version whose kubeadm moves the container runtime's socket to instance-config.yaml.
 const MOVES_CRI_SOCKET: u16 = 34;
@@ -45,22 +43,6 @@ impl Stage {
     /// All stages, in the order in which they run.
     pub const ALL: [Self; 3] = [Self::Kubelets, Self::ControlPlanes, Self::Etcd];
 
-    /// `None` if the plan is not part of an undo.
-    pub fn of(plan: &Plan) -> Option<Self> {
-        plan.policy.undoes?;
-        Some(Self::of_steps(&plan.nodes.first()?.steps))
-    }
-
-    /// The stage in which a node of an undo has these steps.
-    pub fn of_steps(steps: &[Step]) -> Self {
-        let stage = |step: &Step| match step {
-            Step::KubeadmDowngrade { .. } => Some(Self::ControlPlanes),
-            Step::DowngradeEtcd { .. } => Some(Self::Etcd),
-            _ => None,
-        };
-        steps.iter().find_map(stage).unwrap_or(Self::Kubelets)
-    }
-
     /// What the stage downgrades, in words.
     pub fn subject(self) -> &'static str {
         match self {
@@ -79,7 +61,7 @@ pub fn is_possible(from: KubernetesVersion, to: KubernetesVersion) -> bool {
 /// The first nodes of an undo, whose kubelets go back without a drain. They need not be Ready.
 pub fn undrained(plan: &Plan) -> impl Iterator<Item = &NodeName> {
     let is_undrained = |planned: &&PlannedNode| {
-        plan.policy.undoes.is_some()
+        plan.policy.kind.is_undo()
             && planned.steps.iter().any(|step| matches!(step, Step::InstallKubelet { .. }))
             && !planned.steps.iter().any(|step| matches!(step, Step::Drain { .. }))
     };
@@ -171,9 +153,7 @@ pub(super) fn stops(
     catalogue: &Catalogue,
 ) -> Result<(Plan, Vec<Plan>), Vec<Refusal>> {
     let everybody = Situation::new(report, to).with_catalogue(catalogue);
-    let Some(cluster) = everybody.cluster() else {
-        return Err(vec![Refusal::no_report(everybody.unreported())]);
-    };
+    let cluster = pipeline::cluster(&everybody, policy)?;
     let etcd = etcd_minors::downgrade_due(cluster, from, to, catalogue);
     let undo = Undo { sequence: Sequence { from, to, policy }, cluster, etcd };
     let untouched = |stages: &[Stage]| -> BTreeSet<_> {
@@ -186,10 +166,7 @@ pub(super) fn stops(
         let situation = Situation::new(report, to).with_catalogue(catalogue);
         situation.changing_all_but(&untouched(stages)).excusing(&unready)
     };
-    let refusals = undo.refusals(&situation(&Stage::ALL));
-    if !refusals.is_empty() {
-        return Err(refusals);
-    }
+    pipeline::admit(undo.refusals(&situation(&Stage::ALL)), policy)?;
     let stops = Stage::ALL.into_iter().filter_map(|stage| undo.stop(stage, &situation(&[stage])));
     let mut plans = stops.collect::<Result<Vec<_>, _>>()?.into_iter();
     let nothing =
@@ -253,14 +230,10 @@ impl Undo<'_> {
                 "an undo changes the nodes in place. Hint: Remove `redeploy` and the strategies from its settings"
             )];
         }
-        let (mut refusals, mut causes) = (policy_rules(situation, policy), Causes::new());
-        refusals.extend(hook_steps::refusals(situation, policy));
-        refusals
-            .extend(gates::without_upgrade().flat_map(|gate| gate.refusals(situation, policy, &mut causes)));
+        let mut refusals = pipeline::refusals(situation, policy);
         refusals.extend(Refusal::joined(
             situation.nodes().filter_map(|node| Some((node.name, self.refusal_of(node)?))),
         ));
-        refusals.retain(|refusal| !refusal.is_accepted(policy));
         refusals
     }
 
@@ -283,17 +256,21 @@ impl Undo<'_> {
     /// `None` if no node needs this stage.
     fn stop(&self, stage: Stage, situation: &Situation<'_>) -> Option<Result<Plan, Vec<Refusal>>> {
         let sequence @ Sequence { from, to, policy } = self.sequence;
-        let arrangement = Arrangement::of(situation, &policy.workers);
-        let nodes =
-            in_order(situation, &arrangement).into_iter().map(|(node, _)| node).filter(|node| !node.spared);
+        situation.to_raise().next()?;
+        let mut draft = Draft::new(situation, policy);
+        let nodes = draft.nodes_to_change().into_iter().map(|(node, _)| node);
         let (control_planes, workers): (Vec<_>, Vec<_>) = nodes.partition(|node| node.control_plane());
-        let plan = |(position, node): (usize, &&Candidate<'_>)| {
+        let mut nodes: Vec<_> = workers.iter().enumerate().chain(control_planes.iter().enumerate()).collect();
+        if stage == Stage::Kubelets {
+            nodes.sort_by_key(|(_, node)| !node.excused);
+        }
+        for (position, node) in nodes {
             let role = match position {
                 _ if !node.control_plane() => Role::Worker,
                 0 => Role::FirstControlPlane,
                 _ => Role::ControlPlane,
             };
-            let (prepare, steps) = match (stage, self.etcd) {
+            let (prepare, mut steps) = match (stage, self.etcd) {
                 (Stage::Kubelets, _) => {
                     (prepare(role, to), sequence.kubelet(role, self.has_newer_kubelet(node)))
                 }
@@ -302,27 +279,13 @@ impl Undo<'_> {
                 }
                 _ => (prepare(role, to), sequence.control_plane(role, position, control_planes.len())),
             };
-            let mut steps = fitted(steps, node, self.cluster, &arrangement, policy);
             steps.retain(|step| !(node.excused && matches!(step, Step::Drain { .. })));
-            PlannedNode {
-                // A node that is down already must not wait for its pool's budget, or count as a canary.
-                place: arrangement.place(node.name).filter(|_| !node.excused),
-                ..planned_node(node.name, node.agent(), role, to, prepare, steps)
-            }
-        };
-        let mut planned: Vec<_> =
-            workers.iter().enumerate().chain(control_planes.iter().enumerate()).map(plan).collect();
-        match stage {
-            Stage::Kubelets => {
-                planned.sort_by_key(|planned| situation.node(&planned.name).is_none_or(|node| !node.excused));
-            }
-            Stage::ControlPlanes => addons::append(situation, &mut planned),
-            Stage::Etcd => {}
+            draft.push(node, role, prepare, steps);
         }
-        hook_steps::insert(&mut planned, policy, from, to);
-        let mut pools = arrangement.pools;
-        pools.retain(|pool| planned.iter().any(|planned| pool_of(planned) == Some(&pool.name)));
-        (!planned.is_empty()).then(|| seal(from, to, planned, policy, pools))
+        if stage == Stage::ControlPlanes {
+            draft.apply_addons();
+        }
+        Some(draft.seal(from))
     }
 }
 

@@ -62,6 +62,7 @@ impl From<&Hold> for Cause {
             Hold::Gate { .. }
             | Hold::NodeGone(_)
             | Hold::UnreadableFiles { .. }
+            | Hold::Quorum { .. }
             | Hold::Replacement(_)
             | Hold::Silent(_) => Self::Gate,
             Hold::LateEdits { .. } => Self::Decision,

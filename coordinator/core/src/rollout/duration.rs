@@ -110,9 +110,9 @@ fn medians<'a>(
     let mut taken: BTreeMap<(Role, Part), Vec<u64>> = BTreeMap::new();
     let alike = |rollout: &&Rollout| {
         let work = |policy: &Policy| {
-            (policy.redeploy, policy.maintenance.is_some(), policy.system_updates, policy.reboot)
+            (policy.redeploy, policy.kind.is_maintenance(), policy.system_updates, policy.reboot)
         };
-        work(&rollout.plan.policy) == work(policy) && rollout.plan.policy.undoes.is_none()
+        work(&rollout.plan.policy) == work(policy) && !rollout.plan.policy.kind.is_undo()
     };
     for (planned, state) in earlier.into_iter().filter(alike).flat_map(Rollout::nodes) {
         if let NodeState::Raised { lease, ended_at_ms, timings } = state {

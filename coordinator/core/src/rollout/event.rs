@@ -160,6 +160,11 @@ pub enum Event {
         /// The node to roll back, or `None` for every changed node.
         node: Option<NodeName>,
     },
+    /// An operator ordered a rollback even if etcd loses its quorum, or accepted that for one that waits.
+    RollbackOrderedDespiteOutage {
+        /// The node to roll back, or `None` for every changed node.
+        node: Option<NodeName>,
+    },
     /// The rollout for the path's next stop has started. The store saves this event together with
     /// the new rollout.
     NextStopStarted {

@@ -2,8 +2,8 @@
 //!
 //! The rollout continues automatically as soon as the reason no longer exists. These reasons can
 //! delay a node only before its first lease. If a maintenance window or a gate closes during a
-//! lease, the agent still completes its work. Rollbacks and retries of failed nodes do not wait
-//! either.
+//! lease, the agent still completes its work. Retries of failed nodes do not wait either, and a
+//! rollback waits only for etcd's quorum.
 //!
 //! The coordinator checks the possible reasons in this order: an agent upgrade in progress,
 //! maintenance windows, alerts, a missing Node, gates, the node's files, the pool's budget, hooks.
@@ -45,6 +45,13 @@ pub enum Hold {
         /// The gate's name.
         name: &'static str,
         /// What the gate found.
+        found: String,
+    },
+    /// The rollback of a control plane would stop an etcd member that the quorum needs.
+    Quorum {
+        /// The control plane.
+        node: NodeName,
+        /// The state of the other members.
         found: String,
     },
     /// The Node no longer exists in the cluster.
@@ -162,6 +169,13 @@ impl fmt::Display for Hold {
             Self::Gate { name, found } => {
                 write!(f, "no node upgrade starts while the gate {name} is closed. Cause: {found}")
             }
+            Self::Quorum { node, found } => write!(
+                f,
+                "{node} cannot be rolled back now, because etcd would have no quorum while this node's member \
+                 restarts. Cause: {found}. Hint: First bring the other control planes back. Hint: Or let the \
+                 Kubernetes API go down meanwhile, with `liftlock rollback --cluster --accept api-outage` or \
+                 `liftlock rollback {node} --accept api-outage`"
+            ),
             Self::NodeGone(name) => write!(
                 f,
                 "{name} cannot be upgraded, because the cluster no longer has a Node of that name. Hint: To \

@@ -7,9 +7,9 @@ use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::Plan;
 use serde::{Deserialize, Serialize};
 
-use crate::plan::etcd_minors;
 use crate::plan::membership::Membership;
 use crate::plan::pools::pool_of;
+use crate::plan::stop_kind::StopKind;
 
 /// The plan of a rollout. It cannot be changed, so its indexes cannot become wrong.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,8 +19,7 @@ pub struct IndexedPlan {
     positions: BTreeMap<NodeName, usize>,
     of_pools: BTreeMap<String, Vec<usize>>,
     control_planes: Vec<NodeName>,
-    membership: Option<Membership>,
-    upgrades_etcd: bool,
+    stop_kind: StopKind,
 }
 
 impl IndexedPlan {
@@ -41,7 +40,7 @@ impl IndexedPlan {
 
     /// The nodes that join and leave; `None` if the plan upgrades nodes in place.
     pub fn membership(&self) -> Option<&Membership> {
-        self.membership.as_ref()
+        self.stop_kind.membership()
     }
 
     /// Whether the plan drains nodes that only the next plan removes.
@@ -49,9 +48,9 @@ impl IndexedPlan {
         self.membership().is_some_and(|membership| !membership.empties.is_empty())
     }
 
-    /// Whether the plan upgrades etcd alone.
-    pub(super) fn upgrades_etcd(&self) -> bool {
-        self.upgrades_etcd
+    /// What the plan does.
+    pub fn stop_kind(&self) -> &StopKind {
+        &self.stop_kind
     }
 }
 
@@ -69,8 +68,7 @@ impl From<Plan> for IndexedPlan {
             positions,
             of_pools,
             control_planes: control_planes.map(|planned| planned.name.clone()).collect(),
-            membership: Membership::of(&plan),
-            upgrades_etcd: etcd_minors::upgraded_by(&plan).is_some(),
+            stop_kind: StopKind::of(&plan),
             plan,
         }
     }

@@ -28,7 +28,7 @@ impl Rollout {
     #[must_use]
     pub fn with_file_baseline(self, report: &ClusterReport, earlier: Option<&Self>) -> Self {
         let known = |planned: &PlannedNode| {
-            if self.plan.policy.maintenance.is_some()
+            if self.plan.policy.kind.is_maintenance()
                 || !matches!(planned.part(), Part::Raise | Part::UpgradeEtcd)
             {
                 return None;

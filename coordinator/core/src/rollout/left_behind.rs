@@ -3,7 +3,7 @@
 
 use liftlock_proto::argv;
 use liftlock_proto::name::NodeName;
-use liftlock_proto::plan::{PlannedNode, Purpose, Role};
+use liftlock_proto::plan::{PlanKind, PlannedNode, Purpose, Role};
 use liftlock_proto::step::Step;
 use liftlock_proto::strategy::Part;
 use liftlock_proto::workload::EXCLUDE_FROM_LOAD_BALANCERS;
@@ -64,23 +64,22 @@ impl Rollout {
                 UnfinishedWork::NotDrained => format!("could not be drained and {were} not rolled back yet"),
                 UnfinishedWork::GoingBack => format!("{were} not completely rolled back"),
                 UnfinishedWork::PartlyUpgraded => {
-                    format!("{were} only partly {}", self.plan.policy.done_as())
+                    format!("{were} only partly {}", self.plan.policy.kind.done_as())
                 }
             };
             let has_control_plane = nodes.iter().any(|planned| planned.role.is_control_plane());
             let drift = ". If the gate `drift` reports the half-upgraded manifests, add `--accept drift`";
-            let goes_on = if half == UnfinishedWork::Emptied {
-                String::new()
-            } else if self.plan.policy.maintenance.is_some() {
-                ". Hint: To finish the work, run `liftlock maintain` again".to_owned()
-            } else if self.plan.policy.undoes.is_some() {
-                ". Hint: To finish the undo, run `liftlock undo`".to_owned()
-            } else {
-                format!(
+            let goes_on = match self.plan.policy.kind {
+                _ if half == UnfinishedWork::Emptied => String::new(),
+                PlanKind::Maintenance(_) => {
+                    ". Hint: To finish the work, run `liftlock maintain` again".to_owned()
+                }
+                PlanKind::Undo { .. } => ". Hint: To finish the undo, run `liftlock undo`".to_owned(),
+                PlanKind::Upgrade | PlanKind::Replacement(_) => format!(
                     " and may already run some components of {target}. Hint: To finish the upgrade, run \
                      `liftlock apply {target}`{}",
                     if has_control_plane { drift } else { "" }
-                )
+                ),
             };
             let listed = listed_if_any(&names)?;
             Some(format!("{listed} {why}. {they} may be cordoned{goes_on}. {}", uncordon(&names.join(" "))))

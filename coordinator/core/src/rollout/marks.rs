@@ -17,6 +17,7 @@ use liftlock_proto::name::NodeName;
 
 use super::Kind;
 use crate::plan::membership::Membership;
+use crate::plan::stop_kind::StopKind;
 use crate::plan::undo::Stage;
 use crate::rollout::path_progress::Stop;
 use crate::rollout::{NodeState, Phase, Rollout};
@@ -68,12 +69,11 @@ impl Marks {
 /// rollback. Control planes are included, because some pods, such as those of `CoreDNS`, run there
 /// too.
 pub fn to_mark(rollout: &Rollout) -> BTreeSet<NodeName> {
-    if let Some(membership) = rollout.plan.membership() {
-        return still_to_go(rollout, membership);
-    }
-    // An upgrade of etcd alone moves no pods, so no node needs the taint.
-    if rollout.plan.upgrades_etcd() || Stage::of(&rollout.plan) > Some(Stage::Kubelets) {
-        return BTreeSet::new();
+    match rollout.plan.stop_kind() {
+        StopKind::Membership(membership) => return still_to_go(rollout, membership),
+        // These move no pods, so no node needs the taint.
+        StopKind::Etcd(_) | StopKind::Undo(Stage::ControlPlanes | Stage::Etcd) => return BTreeSet::new(),
+        StopKind::Upgrade | StopKind::Undo(Stage::Kubelets) | StopKind::Maintenance => {}
     }
     let has_ended = matches!(
         rollout.phase(),

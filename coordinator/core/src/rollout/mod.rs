@@ -31,6 +31,7 @@ pub mod point_of_no_return;
 mod retry;
 mod revoked_holder;
 mod rollback;
+mod rollback_quorum;
 pub mod sparing;
 mod state;
 mod storage;

@@ -9,7 +9,6 @@ use super::Kind;
 use super::point_of_no_return::{etcd_may_have_new_minor, is_replaced};
 use super::{Intent, NodeState, Phase, Progress, Rollout, TransitionError};
 use crate::lists::counted;
-use crate::plan::membership::Membership;
 use crate::plan::sequence::is_for_external_etcd;
 
 /// Two limits for the message that explains an automatic rollback. The first is the maximum length
@@ -37,7 +36,7 @@ impl Rollout {
         let refused = |why: String| Err(not_to_roll_back(node, why));
         let to = self.plan.to_version;
         match self.phase() {
-            Phase::Raised if self.plan.policy.maintenance.is_some() => {
+            Phase::Raised if self.plan.policy.kind.is_maintenance() => {
                 return refused(
                     "the maintenance is complete, and only an active rollout can be rolled back".to_owned(),
                 );
@@ -69,7 +68,7 @@ impl Rollout {
             }
             _ => self.refuse_final()?,
         }
-        let changes_members = Membership::of(&self.plan).is_some();
+        let changes_members = self.plan.membership().is_some();
         if self.is_raised() && !changes_members {
             return refused(format!(
                 "every node already runs {}, and only an incomplete upgrade can be rolled back. Hint: To \
@@ -140,6 +139,14 @@ impl Rollout {
             ));
         }
         self.mark_to_roll_back(node)
+    }
+
+    /// Whether this node, or every changed node, waits for its rollback or is in it.
+    pub(super) fn is_rollback_ordered(&self, node: Option<&NodeName>) -> bool {
+        let changed = self.nodes_that_are(Kind::CHANGED);
+        let mut meant =
+            changed.filter(|(planned, _)| node.is_none_or(|node| planned.name == *node)).peekable();
+        meant.peek().is_some() && meant.all(|(_, state)| state.is_rolling_back() && state.failure().is_none())
     }
 
     /// Marks changed nodes for a rollback. If `node` is given, marks only that node. Otherwise

@@ -80,6 +80,13 @@ pub struct Rollout {
     /// The options that operators have added to the drains of single nodes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub drain_options: BTreeMap<NodeName, DrainOptions>,
+    /// The version of the oldest API server when the rollout started. Kubelets may have been older.
+    /// `None` if a coordinator up to 0.2.0 has started the rollout.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api_servers_before: Option<KubernetesVersion>,
+    /// The control planes whose present rollback may cost etcd its quorum, as an operator has accepted.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub despite_quorum: BTreeSet<NodeName>,
 }
 
 /// What the operator wants the rollout to do.
@@ -346,6 +353,8 @@ impl Rollout {
             baseline: Baseline::default(),
             despite_storage: BTreeSet::new(),
             drain_options: BTreeMap::new(),
+            api_servers_before: None,
+            despite_quorum: BTreeSet::new(),
         }
     }
 

@@ -127,6 +127,13 @@ impl Rollout {
                 next.quarantined.retain(|name, _| node.as_ref().is_some_and(|node| node != name));
                 next.dismissed.retain(|name| node.as_ref().is_some_and(|node| node != name));
             }
+            Event::RollbackOrderedDespiteOutage { node } => {
+                self.refuse_final()?;
+                if !self.is_rollback_ordered(node.as_ref()) {
+                    next = self.after(&Event::RollbackOrdered { node: node.clone() })?;
+                }
+                next.accept_outage(node.as_ref());
+            }
             Event::NextStopStarted { at_ms } => {
                 if self.hook_after().is_some() {
                     let why = "a hook must succeed before the next upgrade starts".into();
@@ -205,6 +212,7 @@ impl Rollout {
             _ => return Err(stale(node, token, state)),
         };
         if raising {
+            self.despite_quorum.remove(node);
             self.apply_failure_policy();
         }
         if raising || self.quarantined.contains_key(node) {

@@ -85,7 +85,8 @@ fn preview(order: &Order, after: v1::Rollout) -> Result<(String, String), Keeper
         Order::RetryWith(node, options) => {
             Asked::Retry(RetryRequest { node: node.to_string(), drain: Some((*options).into()) })
         }
-        Order::Rollback(node) => Asked::Rollback(RollbackRequest {
+        Order::Rollback(node) | Order::RollbackDespiteOutage(node) => Asked::Rollback(RollbackRequest {
+            accept_api_outage: matches!(order, Order::RollbackDespiteOutage(_)),
             node: node.as_ref().map(ToString::to_string).unwrap_or_default(),
         }),
     };

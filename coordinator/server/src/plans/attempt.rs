@@ -120,7 +120,8 @@ impl Attempts {
         else {
             return Ok(());
         };
-        let work = if policy.is_upgrade() { format!("take {target}") } else { "reboot nodes".to_owned() };
+        let work =
+            if policy.kind.is_upgrade() { format!("take {target}") } else { "reboot nodes".to_owned() };
         let started =
             self.start(keeper, followed, document, hash, Request { target, policy, follows: true }).await;
         started.map_err(|why| format!("{followed} cannot {work}. Cause: {why}"))

@@ -20,7 +20,7 @@ use liftlock_keeper::{Keeper, KeeperError, Order, right_for};
 use liftlock_proto::convert::is_default;
 use liftlock_proto::message;
 use liftlock_proto::name::NodeName;
-use liftlock_proto::plan::{Plan, Policy};
+use liftlock_proto::plan::{Plan, PlanKind, Policy};
 use liftlock_proto::printable;
 use liftlock_proto::v1;
 use liftlock_proto::v1::asked::Kind;
@@ -110,12 +110,18 @@ impl Operators {
         order: Order,
     ) -> Result<Response<v1::Rollout>, Status> {
         let operator = self.operator_of_rollout(&request).await?;
+        self.keeper.refresh_for(&order).await;
         let rollout = with_keeper(&self.keeper, move |keeper| {
             keeper.order(&order, &operator)?;
             keeper.rollout(None)
         });
         Ok(Response::new(rollout.await?))
     }
+}
+
+fn rollback_order(request: &v1::RollbackRequest) -> Result<Order, Status> {
+    let node = optional(&request.node)?;
+    Ok(if request.accept_api_outage { Order::RollbackDespiteOutage(node) } else { Order::Rollback(node) })
 }
 
 fn retry_order(request: &v1::RetryRequest) -> Result<Order, Status> {
@@ -138,12 +144,16 @@ impl OperatorService for Operators {
         let conduct = read_conduct(conduct)?;
         let mut refusals = self.keeper.require_facts(refresh).await;
         // Maintenance keeps the cluster's version. By default, a new machine joins with it.
-        let target =
-            if policy.maintenance.is_some() || (policy.replacement.is_some() && to_version.is_empty()) {
-                with_keeper(&self.keeper, Keeper::cluster_version).await?
-            } else {
-                to_version.parse().map_err(invalid)?
-            };
+        let keeps_version = match policy.kind {
+            PlanKind::Maintenance(_) => true,
+            PlanKind::Replacement(_) => to_version.is_empty(),
+            PlanKind::Upgrade | PlanKind::Undo { .. } => false,
+        };
+        let target = if keeps_version {
+            with_keeper(&self.keeper, Keeper::cluster_version).await?
+        } else {
+            to_version.parse().map_err(invalid)?
+        };
         let wanted = conduct.clone();
         let planned =
             with_keeper(&self.keeper, move |keeper| Ok(keeper.plan_with_conduct(target, &policy, &wanted)));
@@ -175,6 +185,7 @@ impl OperatorService for Operators {
         let edits = path.as_ref().map(|path| self.keeper.edits_on(path)).unwrap_or_default();
         let raised_by_hand = path.as_ref().map(|_| self.keeper.raised_by_hand()).unwrap_or_default();
         let (terms, signer_keys) = path.as_ref().map(|path| self.keeper.terms_for(path)).unzip();
+        let coordinator_note = path.as_ref().and_then(|path| self.keeper.coordinator_note(path));
         let names = |nodes: Vec<NodeName>| nodes.into_iter().map(Into::into).collect();
         let edits = edits.into_iter().map(|(edit, nodes)| edit.on_nodes(names(nodes))).collect();
         let (plan, onward) = path.map_or((None, Vec::new()), |Path { first, onward }| {
@@ -195,6 +206,8 @@ impl OperatorService for Operators {
             terms: terms.map(Into::into),
             signer_keys: signer_keys.unwrap_or_default(),
             knows_sparing: true,
+            signatures_required: self.keeper.signatures_required(),
+            coordinator_note: coordinator_note.unwrap_or_default(),
         }))
     }
 
@@ -321,8 +334,8 @@ impl OperatorService for Operators {
     }
 
     async fn rollback(&self, request: Request<v1::RollbackRequest>) -> Result<Response<v1::Rollout>, Status> {
-        let node = optional(&request.get_ref().node)?;
-        self.order(request, Order::Rollback(node)).await
+        let order = rollback_order(request.get_ref())?;
+        self.order(request, order).await
     }
 
     async fn preview(&self, request: Request<v1::PreviewRequest>) -> Result<Response<v1::Rollout>, Status> {
@@ -331,7 +344,7 @@ impl OperatorService for Operators {
             Some(Previewed::Resume(_)) => Order::Resume,
             Some(Previewed::Abort(_)) => Order::Abort,
             Some(Previewed::Retry(retry)) => retry_order(&retry)?,
-            Some(Previewed::Rollback(rollback)) => Order::Rollback(optional(&rollback.node)?),
+            Some(Previewed::Rollback(rollback)) => rollback_order(&rollback)?,
             None => {
                 return Err(Status::invalid_argument(
                     "the coordinator does not know this command. Hint: Install the same version of Liftlock \
@@ -339,6 +352,7 @@ impl OperatorService for Operators {
                 ));
             }
         };
+        self.keeper.refresh_for(&order).await;
         Ok(Response::new(with_keeper(&self.keeper, move |keeper| keeper.preview(&order)).await?))
     }
 

@@ -66,8 +66,6 @@ async fn exported_document_produces_the_same_plans_as_the_original() {
     let planned = plans_of(&fleet, &document).await;
     assert_eq!(planned.len(), 2, "there is a stop on the way: {planned:?}");
 
-    // Applying the document prepares the nodes. This preparation does not affect planning, so the
-    // plans must stay the same.
     apply_document(&fleet, &document).await;
     until_reason(&fleet, "waits for the maintenance window").await;
     let yaml = run(&fleet, &["get", "-o", "yaml"]).await;
@@ -89,7 +87,9 @@ async fn exported_document_produces_the_same_plans_as_the_original() {
     }
     run(&fleet, &["abort"]).await;
     ends(&fleet, RolloutPhase::Aborted).await;
+    let again = plans_of(&fleet, &document).await;
+    assert_ne!(again, planned, "a second run has its own IDs");
     for document in [&yaml, &json] {
-        assert_eq!(plans_of(&fleet, document).await, planned);
+        assert_eq!(plans_of(&fleet, document).await, again);
     }
 }

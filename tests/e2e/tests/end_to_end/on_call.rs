@@ -75,12 +75,13 @@ async fn pause_shows_its_reason_and_reports_tell_the_runs_of_a_plan_apart() {
     run(&fleet, &["rollback", "--cluster"]).await;
     let plan = ends(&fleet, RolloutPhase::RolledBack).await.plan.unwrap().id;
     run(&fleet, &APPLY).await;
-    assert_eq!(ends(&fleet, RolloutPhase::Raised).await.plan.unwrap().id, plan);
+    let again = ends(&fleet, RolloutPhase::Raised).await.plan.unwrap().id;
+    assert_ne!(again, plan);
     let first = run(&fleet, &["report", &plan, "--run", "1", "-o", "-"]).await;
-    let second = run(&fleet, &["report", &plan, "-o", "-"]).await;
+    let second = run(&fleet, &["report", &again, "-o", "-"]).await;
     assert!(first.contains("sale until noon") && !first.contains("w2 completed"), "{first}");
-    assert!(second.contains("run 2 of the plan") && !second.contains("sale until noon"), "{second}");
-    fails(&fleet, 1, &["report", &plan, "--run", "3", "-o", "-"]).await.must_contain(&["knows 2 runs"]);
+    assert!(second.contains("w2 completed") && !second.contains("sale until noon"), "{second}");
+    fails(&fleet, 1, &["report", &plan, "--run", "2", "-o", "-"]).await.must_contain(&["knows 1 run"]);
 }
 
 #[tokio::test]

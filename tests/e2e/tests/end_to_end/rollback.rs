@@ -3,12 +3,12 @@
 use liftlock_fleet::{Fleet, proofs};
 use liftlock_proto::v1::{NodePhase, OnFailure, Policy, RolloutPhase};
 use liftlock_proto::version::KubernetesVersion;
-use liftlock_standin::cluster::Shape;
+use liftlock_standin::cluster::{Cluster, Shape};
 use liftlock_standin::fault::Point;
 use liftlock_standin::release::Release;
 
 use crate::{
-    FROM, Printed, TO, accepting, apply, apply_to, despite_halts, ends, fails, fails_at_the_drain_of,
+    FROM, LIMIT, Printed, TO, accepting, apply, apply_to, despite_halts, ends, fails, fails_at_the_drain_of,
     fleet_between, history, kubeadm_package, leases_of, node, pause_at, policy, raised, reached,
     roll_back_cluster, run, small_fleet, until_connected,
 };
@@ -134,4 +134,20 @@ async fn rollback_from_v1_36_restores_coredns_and_kube_proxy() {
     has_addons_of(&fleet, to);
     roll_back_cluster(&fleet).await;
     is_back_at(&fleet, from);
+}
+
+// Invariant: ETCD-1
+#[tokio::test]
+async fn rollback_is_refused_while_etcd_needs_the_member_that_it_would_restart() {
+    let fleet = Fleet::start(&Shape::new(3, 2)).await.unwrap();
+    fails_at_the_drain_of(&fleet, "cp1").await;
+    fleet.cluster.set_broken("cp3", "etcd", true);
+    let silent = |cluster: &Cluster| cluster.etcd.members().iter().any(|member| member.running.is_none());
+    fleet.cluster.wait_for("etcd on cp3 to stop", LIMIT, silent).await.unwrap();
+    fails(&fleet, 3, &["rollback", "--cluster"]).await.must_contain(&["no answer from cp3", "api-outage"]);
+    assert_eq!(leases_of(&fleet, "cp1").await.len(), 1);
+    run(&fleet, &["rollback", "--cluster", "--accept", "api-outage,data-loss"]).await;
+    assert_eq!(leases_of(&fleet, "cp1").await.len(), 2);
+    fleet.cluster.set_broken("cp3", "etcd", false);
+    ends(&fleet, RolloutPhase::RolledBack).await;
 }

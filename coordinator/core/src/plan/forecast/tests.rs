@@ -1,6 +1,6 @@
 //! Tests of each kind of finding, and of properties that hold for every cluster.
 
-use liftlock_proto::plan::{Plan, Policy, Role};
+use liftlock_proto::plan::{Plan, PlanKind, Policy, Role};
 use liftlock_proto::step::Step;
 use liftlock_proto::workers;
 use proptest::prelude::*;
@@ -96,7 +96,7 @@ fn node_that_an_undo_mends_first_takes_the_pods_of_later_drains() {
     let mut path = path(&["w2", "w1"]);
     path.first.nodes[0].steps = vec![Step::InstallKubelet { version: TO }];
     assert!(forecast(&path, &workloads).findings.iter().any(|finding| finding.what.halts()));
-    path.first.policy.undoes = Some(TO);
+    path.first.policy.kind = PlanKind::Undo { from: TO };
     assert_eq!(met(&path, &workloads), []);
 }
 

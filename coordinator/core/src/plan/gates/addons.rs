@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use liftlock_proto::name::NodeName;
 
+use super::Occasion::{Undo, Upgrade};
 use super::{Acceptable, Finding, Gate, GateCheck, When};
 use crate::cluster::Addons;
 use crate::lists::listed;
@@ -16,6 +17,7 @@ use crate::plan::situation::{Candidate, Situation};
 pub(super) static UNREADABLE: Gate = Gate {
     name: "addons-unreadable",
     about: "the add-on manifests for the target version are readable by the agents and writable only by root",
+    occasions: &[Upgrade, Undo],
     acceptable: Acceptable::Never,
     when: When::Before,
     check: GateCheck::Machines(|situation| {
@@ -33,6 +35,7 @@ pub(super) static UNREADABLE: Gate = Gate {
 pub(super) static DIFFER: Gate = Gate {
     name: "addons-differ",
     about: "every control plane has the same add-on manifests for the target version",
+    occasions: &[Upgrade, Undo],
     acceptable: Acceptable::Never,
     when: When::Before,
     check: GateCheck::Machines(differ),

@@ -2,7 +2,8 @@
 
 use liftlock_proto::argv;
 
-use super::{Acceptable, Finding, Gate, GateCheck, When};
+use super::Occasion::{Check, Maintenance, Undo, Upgrade};
+use super::{Acceptable, Finding, Gate, GateCheck, Needs, When};
 use crate::cluster::{Admission, LoneWebhook};
 
 /// The preflight check in which `kubeadm upgrade apply` runs a Job in the cluster.
@@ -14,6 +15,7 @@ const CHECK: &str = "CreateJob";
 pub(super) static JOB: Gate = Gate {
     name: "kubeadm-job",
     about: "the cluster can run the Job that kubeadm creates as a preflight check",
+    occasions: &[Upgrade],
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
     check: GateCheck::Plan(|situation, policy| {
@@ -51,6 +53,7 @@ pub(super) static JOB: Gate = Gate {
 pub(super) static LONE_WEBHOOK: Gate = Gate {
     name: "lone-webhook",
     about: "each admission webhook that must approve its own pods has replicas on at least two nodes",
+    occasions: &[Upgrade, Undo, Maintenance, Check(Needs::Nodes)],
     acceptable: Acceptable::Always,
     when: When::Between,
     check: GateCheck::Cluster(|situation, cluster| {

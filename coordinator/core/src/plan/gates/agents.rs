@@ -3,6 +3,7 @@
 
 use liftlock_proto::message;
 
+use super::Occasion::{Maintenance, Renewal, Replacement, Undo, Upgrade};
 use super::{Acceptable, Finding, Gate, GateCheck, When};
 use crate::cluster::{self, MAX_RECONNECT_S};
 use crate::lists::listed_if_any;
@@ -12,6 +13,7 @@ use crate::lists::listed_if_any;
 pub(super) static WITHOUT_NODE: Gate = Gate {
     name: "agent-without-node",
     about: "every agent belongs to a Node of the cluster",
+    occasions: &[Upgrade, Undo, Maintenance, Renewal],
     acceptable: Acceptable::Never,
     when: When::Before,
     check: GateCheck::Nodes(|_, node| {
@@ -31,6 +33,7 @@ pub(super) static WITHOUT_NODE: Gate = Gate {
 pub(super) static MISSING: Gate = Gate {
     name: "node-without-agent",
     about: "every Node of the cluster that runs Linux has an agent",
+    occasions: &[Upgrade, Undo, Maintenance, Renewal],
     acceptable: Acceptable::Never,
     when: When::Before,
     check: GateCheck::Nodes(|situation, node| {
@@ -59,6 +62,7 @@ pub(super) static MISSING: Gate = Gate {
 pub(in crate::plan) static NOT_CONNECTED: Gate = Gate {
     name: "agent-not-connected",
     about: "every agent is connected",
+    occasions: &[Upgrade, Undo, Maintenance, Renewal, Replacement],
     acceptable: Acceptable::Never,
     when: When::Before,
     check: GateCheck::Nodes(|_, node| {
@@ -77,6 +81,7 @@ pub(in crate::plan) static NOT_CONNECTED: Gate = Gate {
 pub(super) static PACKAGE_LISTS: Gate = Gate {
     name: cluster::PACKAGE_LISTS,
     about: "every node can refresh its package lists",
+    occasions: &[Upgrade, Undo],
     acceptable: Acceptable::Never,
     when: When::Before,
     check: GateCheck::Nodes(|situation, node| {
@@ -90,6 +95,7 @@ pub(super) static PACKAGE_LISTS: Gate = Gate {
 pub(in crate::plan) static VERSION_NOT_OFFERED: Gate = Gate {
     name: "version-not-offered",
     about: "the nodes' package repositories offer the target version",
+    occasions: &[Upgrade, Replacement],
     acceptable: Acceptable::Never,
     when: When::Before,
     check: GateCheck::Nodes(|situation, node| {

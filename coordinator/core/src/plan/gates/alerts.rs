@@ -1,6 +1,7 @@
 //! The gate for firing alerts. The coordinator gets the alerts from Prometheus, and the gate is
 //! closed while an alert fires.
 
+use super::Occasion::{Maintenance, Renewal, Replacement, Undo, Upgrade};
 use super::{Acceptable, Gate, GateCheck, When};
 
 /// The name that an operator passes to `--accept` to ignore all firing alerts.
@@ -13,6 +14,7 @@ pub const ALERTS_GATE: &str = "alerts-firing";
 pub(super) static FIRING: Gate = Gate {
     name: ALERTS_GATE,
     about: "Prometheus reports no firing alert (not checked by `liftlock plan`)",
+    occasions: &[Upgrade, Undo, Maintenance, Renewal, Replacement],
     acceptable: Acceptable::Always,
     when: When::Between,
     check: GateCheck::Elsewhere,

@@ -1,5 +1,6 @@
 //! The gate for the API servers. Each API server is checked directly, not through a load balancer.
 
+use super::Occasion::{Maintenance, Renewal, Undo, Upgrade};
 use super::{Acceptable, Gate, GateCheck, When};
 
 /// Refuses an upgrade while an API server is not ready. Behind a load balancer, a broken API server
@@ -7,6 +8,7 @@ use super::{Acceptable, Gate, GateCheck, When};
 pub(super) static UNREADY: Gate = Gate {
     name: "api-server-unready",
     about: "the API server of every control plane is ready",
+    occasions: &[Upgrade, Undo, Maintenance, Renewal],
     acceptable: Acceptable::IfUnknown,
     when: When::Between,
     check: GateCheck::Nodes(|_, node| {

@@ -1,5 +1,6 @@
 //! Gates for the operator's catalogue of versions.
 
+use super::Occasion::{Undo, Upgrade};
 use super::{Acceptable, Finding, Gate, GateCheck, Situation, When};
 use crate::plan::catalogue::Entry;
 
@@ -7,6 +8,7 @@ use crate::plan::catalogue::Entry;
 pub(super) static KNOWN_BAD: Gate = Gate {
     name: "known-bad",
     about: "the version catalogue does not list the target version as bad",
+    occasions: &[Upgrade, Undo],
     acceptable: Acceptable::Never,
     when: When::Before,
     check: GateCheck::Machines(|situation| {
@@ -29,6 +31,7 @@ pub(super) static KNOWN_BAD: Gate = Gate {
 pub(in crate::plan) static OFF_CATALOGUE: Gate = Gate {
     name: "off-catalogue",
     about: "the version catalogue lists the target version as approved (not checked without a catalogue)",
+    occasions: &[Upgrade],
     acceptable: Acceptable::Never,
     when: When::Before,
     check: GateCheck::Machines(|situation| {
@@ -45,6 +48,7 @@ pub(in crate::plan) static OFF_CATALOGUE: Gate = Gate {
 pub(super) static REQUIRED_STOP: Gate = Gate {
     name: "required-stop",
     about: "the upgrade skips no version that the version catalogue requires",
+    occasions: &[Upgrade, Undo],
     acceptable: Acceptable::Never,
     when: When::Before,
     check: GateCheck::Cluster(|situation, cluster| {

@@ -3,6 +3,7 @@
 
 use liftlock_proto::name::NodeName;
 
+use super::Occasion::{Maintenance, Renewal, Undo, Upgrade};
 use super::{Acceptable, Finding, Gate, GateCheck, When};
 
 /// Refuses an upgrade if a control plane has an expired certificate. Neither kubeadm nor the
@@ -10,6 +11,7 @@ use super::{Acceptable, Finding, Gate, GateCheck, When};
 pub(super) static EXPIRED: Gate = Gate {
     name: "certificate-expired",
     about: "no certificate of a control plane has expired",
+    occasions: &[Upgrade, Undo, Maintenance, Renewal],
     acceptable: Acceptable::Never,
     when: When::Before,
     check: GateCheck::Machines(|situation| {
@@ -22,6 +24,7 @@ pub(super) static EXPIRED: Gate = Gate {
 pub(super) static EXPIRING: Gate = Gate {
     name: "certificate-expiring",
     about: "no certificate expires within 30 days, unless the upgrade renews it",
+    occasions: &[Upgrade, Undo],
     acceptable: Acceptable::Always,
     when: When::Before,
     check: GateCheck::Nodes(|_, node| {

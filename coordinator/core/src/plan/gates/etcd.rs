@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use liftlock_proto::etcd_release::EtcdRelease;
 
-use super::{Acceptable, Finding, Gate, GateCheck, When};
+use super::Occasion::{Check, Maintenance, Renewal, Replacement, Undo, Upgrade};
+use super::{Acceptable, Finding, Gate, GateCheck, Needs, When};
 use crate::cluster::{ControlPlaneReport, Etcd, NOT_REPORTED};
 use crate::lists::{listed, listed_if_any};
 use crate::plan::etcd_minors::{members_too_old_for, pin_that_breaks};
@@ -23,6 +24,7 @@ const DEFRAGMENT: &str = "defrag --cluster --command-timeout=5m";
 pub(in crate::plan) static EXTERNAL: Gate = Gate {
     name: "external-etcd",
     about: "etcd runs on the control planes",
+    occasions: &[Upgrade, Undo, Replacement, Check(Needs::NodesAndConfiguration)],
     acceptable: Acceptable::Always,
     when: When::Before,
     check: GateCheck::Once(|_, cluster| {
@@ -41,6 +43,7 @@ pub(in crate::plan) static EXTERNAL: Gate = Gate {
 pub(in crate::plan) static QUORUM: Gate = Gate {
     name: "quorum",
     about: "every etcd member is healthy",
+    occasions: &[Upgrade, Undo, Maintenance, Renewal, Replacement],
     acceptable: Acceptable::Never,
     when: When::Between,
     check: GateCheck::Once(|_, cluster| {
@@ -68,6 +71,7 @@ pub(in crate::plan) static QUORUM: Gate = Gate {
 pub(super) static LEARNER: Gate = Gate {
     name: "etcd-learner",
     about: "every etcd member has a vote",
+    occasions: &[Upgrade, Undo],
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
     check: GateCheck::Once(|_, cluster| {
@@ -89,6 +93,7 @@ pub(super) static LEARNER: Gate = Gate {
 pub(in crate::plan) static ALARM: Gate = Gate {
     name: "etcd-alarm",
     about: "etcd has raised no alarm",
+    occasions: &[Upgrade, Undo, Maintenance, Renewal, Replacement],
     acceptable: Acceptable::IfUnknown,
     when: When::Between,
     check: GateCheck::Once(|_, cluster| check(cluster, "whether etcd has raised an alarm", etcd_alarm)),
@@ -126,6 +131,7 @@ pub(in crate::plan) fn etcd_alarm(etcd: &Etcd) -> Option<String> {
 pub(in crate::plan) static VERSION: Gate = Gate {
     name: "etcd-version",
     about: "every etcd member can be upgraded to the etcd version that the target version needs",
+    occasions: &[Upgrade],
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
     check: GateCheck::Cluster(|situation, cluster| {
@@ -163,6 +169,7 @@ pub(in crate::plan) static VERSION: Gate = Gate {
 pub(super) static SPACE: Gate = Gate {
     name: "etcd-space",
     about: "etcd's database uses at most 80 % of its quota",
+    occasions: &[Upgrade, Undo],
     acceptable: Acceptable::Always,
     when: When::Before,
     check: GateCheck::Once(|_, cluster| {
@@ -189,6 +196,7 @@ pub(super) static SPACE: Gate = Gate {
 pub(super) static API_OUTAGE: Gate = Gate {
     name: sequence::API_OUTAGE,
     about: "the API stays available while a control plane is upgraded",
+    occasions: &[Upgrade, Undo, Maintenance, Renewal, Replacement, Check(Needs::NodesAndConfiguration)],
     acceptable: Acceptable::Always,
     when: When::Before,
     check: GateCheck::Once(|situation, cluster| {

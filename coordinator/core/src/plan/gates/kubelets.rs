@@ -11,7 +11,8 @@
 
 use liftlock_proto::version::KubernetesVersion;
 
-use super::{Acceptable, Finding, Gate, GateCheck, When};
+use super::Occasion::{Check, Maintenance, Renewal, Undo, Upgrade};
+use super::{Acceptable, Finding, Gate, GateCheck, Needs, When};
 use crate::plan::minors::{Requirement, minors};
 
 /// Refuses an upgrade if a kubelet's version is not a Kubernetes release. The version skew of such
@@ -19,6 +20,7 @@ use crate::plan::minors::{Requirement, minors};
 pub(super) static UNKNOWN: Gate = Gate {
     name: "unknown-kubelet",
     about: "every kubelet reports a released version",
+    occasions: &[Upgrade, Undo, Maintenance, Renewal, Check(Needs::Nodes)],
     acceptable: Acceptable::Never,
     when: When::Before,
     check: GateCheck::Nodes(|_, node| {
@@ -37,6 +39,7 @@ pub(super) static UNKNOWN: Gate = Gate {
 pub(super) static SKEW: Gate = Gate {
     name: "kubelet-skew",
     about: "no kubelet is newer than the target version or too old for it",
+    occasions: &[Upgrade, Check(Needs::Nodes)],
     acceptable: Acceptable::Never,
     when: When::Before,
     check: GateCheck::Nodes(|situation, node| {
@@ -64,6 +67,7 @@ pub(super) static SKEW: Gate = Gate {
 pub(super) static KUBEADM_SKEW: Gate = Gate {
     name: "kubeadm-skew",
     about: "every kubelet is new enough for the kubeadm of the target version",
+    occasions: &[Upgrade, Check(Needs::Nodes)],
     acceptable: Acceptable::Never,
     when: When::Before,
     check: GateCheck::Cluster(|situation, cluster| {
@@ -125,6 +129,7 @@ pub(crate) fn is_too_old(kubelet: KubernetesVersion, target: KubernetesVersion) 
 pub(super) static AHEAD: Gate = Gate {
     name: "kubelet-ahead",
     about: "each upgraded kubelet on a control plane will connect to an API server that is new enough",
+    occasions: &[Upgrade, Undo],
     acceptable: Acceptable::Always,
     when: When::Before,
     check: GateCheck::Cluster(|situation, cluster| {

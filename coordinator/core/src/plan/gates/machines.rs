@@ -7,7 +7,8 @@ use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::Policy;
 use liftlock_proto::version::KubernetesVersion;
 
-use super::{Acceptable, Finding, Gate, GateCheck, When};
+use super::Occasion::{Check, Maintenance, Renewal, Replacement, Undo, Upgrade};
+use super::{Acceptable, Finding, Gate, GateCheck, Needs, When};
 use crate::cluster::{self, AgentReport, NodeObject};
 use crate::lists::listed_if_any;
 use crate::plan::minors::{Requirement, minors};
@@ -19,6 +20,7 @@ use crate::plan::situation::{Candidate, Situation};
 pub(super) static CONTAINER_RUNTIME: Gate = Gate {
     name: "container-runtime",
     about: "every node's container runtime is new enough for the kubelet of the target version",
+    occasions: &[Upgrade, Undo, Check(Needs::Nodes)],
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
     check: GateCheck::Plan(|situation, policy| {
@@ -90,6 +92,7 @@ fn older(version: &str, than: &str) -> Option<bool> {
 pub(super) static DISK_SPACE: Gate = Gate {
     name: cluster::DISK_SPACE,
     about: "every node has enough disk space for the upgrade and its backups",
+    occasions: &[Upgrade, Undo, Maintenance, Renewal],
     acceptable: Acceptable::Never,
     when: When::Before,
     check: GateCheck::Machines(|situation| {
@@ -110,6 +113,7 @@ pub(super) static DISK_SPACE: Gate = Gate {
 pub(in crate::plan) static CGROUP_V1: Gate = Gate {
     name: "cgroup-v1",
     about: "every node has cgroup v2, if the new version of the kubelet or of kubeadm requires it",
+    occasions: &[Upgrade, Undo, Replacement],
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
     check: GateCheck::Plan(cgroup_v1),
@@ -194,6 +198,7 @@ pub(crate) fn cannot_join_on_cgroup_v1(
 pub(super) static SWAP: Gate = Gate {
     name: "swap",
     about: "swap is off on every node whose kubelet does not allow swap",
+    occasions: &[Upgrade, Undo, Maintenance],
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
     check: GateCheck::Nodes(|situation, node| {
@@ -216,6 +221,7 @@ pub(super) static SWAP: Gate = Gate {
 pub(super) static KUBELET_STATE: Gate = Gate {
     name: cluster::KUBELET_STATE,
     about: "every kubelet keeps the CPU and memory manager policies of its state files",
+    occasions: &[Upgrade, Undo],
     acceptable: Acceptable::Always,
     when: When::Before,
     check: GateCheck::Machines(|situation| {

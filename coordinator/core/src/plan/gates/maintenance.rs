@@ -8,10 +8,10 @@ use super::request::{AGENT_TOO_OLD, MAINTENANCE};
 use crate::plan::situation::{Candidate, Situation};
 
 pub(in crate::plan) fn refusals(situation: &Situation<'_>, policy: &Policy) -> Vec<Refusal> {
-    if !policy.changes_systems() && policy.maintenance.is_none() {
+    if !policy.changes_systems() && !policy.kind.is_maintenance() {
         return Vec::new();
     }
-    if !policy.is_in_place() || policy.undoes.is_some() {
+    if !policy.is_in_place() || policy.kind.is_undo() {
         return vec![refusal!(
             &MAINTENANCE,
             "a plan that replaces machines or systems, or undoes an upgrade, cannot also maintain the nodes. Hint: \
@@ -33,7 +33,7 @@ fn refusal_of(node: &Candidate<'_>, policy: &Policy) -> Option<Refusal> {
             "it is unknown whether {name} needs a reboot. Cause: {why}. Hint: With dnf, install its plug-in \
              needs-restarting. Hint: Or use --reboot always"
         )),
-        (_, Some((installed, running))) if installed != running && policy.maintenance.is_some() => {
+        (_, Some((installed, running))) if installed != running && policy.kind.is_maintenance() => {
             Some(refusal!(
                 &MAINTENANCE,
                 "{name} runs the kubelet {running}, but a restart would start {installed}. Hint: First finish or undo \

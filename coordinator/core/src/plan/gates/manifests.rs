@@ -7,6 +7,7 @@ use liftlock_proto::argv::SKIP_PHASES_MIN_MINOR;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::version::KubernetesVersion;
 
+use super::Occasion::{Maintenance, Renewal, Undo, Upgrade};
 use super::{Acceptable, Finding, Gate, GateCheck, When};
 use crate::cluster::edits::{Edit, Fate, plain};
 use crate::cluster::{Drift, UNREADABLE_FILE as UNREADABLE};
@@ -21,6 +22,7 @@ const DRIFT_LINES: usize = 4;
 pub(super) static STRAY_MANIFEST: Gate = Gate {
     name: "stray-manifest",
     about: "each control plane component has only one manifest in /etc/kubernetes/manifests",
+    occasions: &[Upgrade, Undo, Maintenance, Renewal],
     acceptable: Acceptable::Never,
     when: When::Before,
     check: GateCheck::Machines(|situation| {
@@ -33,6 +35,7 @@ pub(super) static STRAY_MANIFEST: Gate = Gate {
 pub(super) static UNREADABLE_FILE: Gate = Gate {
     name: UNREADABLE,
     about: "the agents can read every file that an upgrade overwrites",
+    occasions: &[Upgrade, Undo, Maintenance, Renewal],
     acceptable: Acceptable::Never,
     when: When::Before,
     check: GateCheck::Machines(|situation| {
@@ -56,6 +59,7 @@ pub(super) static UNREADABLE_FILE: Gate = Gate {
 pub(in crate::plan) static DRIFT: Gate = Gate {
     name: "drift",
     about: "the upgrade keeps your edits of the manifests and of the kube-proxy DaemonSet",
+    occasions: &[Upgrade, Undo],
     acceptable: Acceptable::Always,
     when: When::Before,
     check: GateCheck::Cluster(|situation, cluster| {

@@ -33,6 +33,7 @@ mod machines;
 pub(super) mod maintenance;
 mod manifests;
 mod nodes;
+mod occasion;
 mod planning;
 pub mod refusal;
 mod removed;
@@ -54,6 +55,7 @@ pub(super) use etcd::{
 pub(super) use machines::{CGROUP_V1, cannot_join_on_cgroup_v1};
 pub(super) use manifests::DRIFT;
 pub(super) use nodes::{NOT_READY as NODE_NOT_READY, not_ready};
+pub use occasion::{Needs, Occasion};
 pub(super) use planning::{DOWNGRADE, NO_CONTROL_PLANE, ON_BLOCKED};
 pub use planning::{NOTHING_TO_DO, ROLLOUT_ACTIVE};
 pub(super) use removed::{UNKNOWN_MINOR, unknown_minor_note};
@@ -65,6 +67,8 @@ pub struct Gate {
     pub name: &'static str,
     /// A description of the gate's condition, for operators.
     pub about: &'static str,
+    /// The kinds of plan that the gate applies to, and whether `liftlock check` can answer it.
+    pub occasions: &'static [Occasion],
     /// The cases in which an operator can override this gate with `--accept`.
     pub acceptable: Acceptable,
     /// The points in a rollout at which the gate is checked.
@@ -229,9 +233,9 @@ pub enum Verdict {
     Refused,
 }
 
-/// All gates except [`LAST`]. The list follows the course of an upgrade: a gate comes first if its
-/// problem would make the upgrade fail first.
-pub static GATES: [&Gate; 54] = [
+/// The list follows the course of an upgrade: a gate comes first if its problem would
+/// make the upgrade fail first.
+static GATES: [&Gate; 55] = [
     &planning::ROLLOUT_ACTIVE,
     &planning::NO_CONTROL_PLANE,
     &planning::ON_BLOCKED,
@@ -286,48 +290,17 @@ pub static GATES: [&Gate; 54] = [
     &addons::DIFFER,
     &alerts::FIRING,
     &planning::NOTHING_TO_DO,
+    &nodes::DRAIN_ONLY_NODE,
 ];
-
-/// The gate that is checked last. It is checked only if at least one node needs an upgrade.
-pub static LAST: &Gate = &nodes::DRAIN_ONLY_NODE;
 
 /// Every gate that `liftlock gates` shows, in the order in which the gates are checked.
 pub fn all() -> impl Iterator<Item = &'static Gate> {
-    GATES.into_iter().chain([LAST])
+    GATES.into_iter()
 }
 
-/// The gates for a plan that installs no newer version. The others ask whether the cluster is fit
-/// for the target, or whether the target is on offer, and agents list only later minors.
-pub(super) fn without_upgrade() -> impl Iterator<Item = &'static Gate> {
-    let of_upgrades = [
-        &OFF_CATALOGUE,
-        &VERSION_NOT_OFFERED,
-        &kubelets::SKEW,
-        &kubelets::KUBEADM_SKEW,
-        &ETCD_VERSION,
-        &admission::JOB,
-        &UNKNOWN_MINOR,
-    ];
-    all().filter(move |gate| of_upgrades.iter().all(|other| other.name != gate.name))
-}
-
-/// The gates for a plan that keeps the version: those that say whether a node may go down.
-pub(super) fn of_maintenance(policy: &Policy) -> impl Iterator<Item = &'static Gate> {
-    let mut at_start = vec![
-        &manifests::STRAY_MANIFEST,
-        &manifests::UNREADABLE_FILE,
-        &certificates::EXPIRED,
-        &agents::WITHOUT_NODE,
-        &agents::MISSING,
-        &AGENT_NOT_CONNECTED,
-        &kubelets::UNKNOWN,
-        &etcd::API_OUTAGE,
-        &machines::DISK_SPACE,
-    ];
-    if policy.changes_systems() {
-        at_start.extend([&admission::LONE_WEBHOOK, &machines::SWAP, LAST]);
-    }
-    all().filter(move |gate| gate.when != When::Before || at_start.iter().any(|one| one.name == gate.name))
+/// Those of [`all`] that apply to a plan with this policy.
+pub(super) fn of(policy: &Policy) -> impl Iterator<Item = &'static Gate> {
+    all().filter(|gate| gate.applies_to(policy))
 }
 
 /// Every gate that can refuse a plan or delay a node. The reference lists exactly these.
@@ -335,11 +308,15 @@ pub fn listed() -> impl Iterator<Item = &'static Gate> {
     all().chain(request::ALL.iter().copied()).chain(request::OF_ROLLOUTS)
 }
 
-/// The names of all gates that an operator can accept for an upgrade.
+/// The names of the gates that an `UpgradePlan` can accept. It also serves an undo and maintenance.
 pub fn acceptable_names() -> impl Iterator<Item = &'static str> {
-    // `node-is-gone` belongs only to `liftlock replace`.
-    let of_upgrades = listed().filter(|gate| gate.name != request::NODE_IS_GONE.name);
-    of_upgrades.filter(|gate| gate.acceptable != Acceptable::Never).map(|gate| gate.name)
+    acceptable_on(&[Occasion::Upgrade, Occasion::Undo, Occasion::Maintenance, Occasion::Renewal])
+}
+
+/// The names of the gates that an operator can accept on one of these occasions.
+pub(super) fn acceptable_on(occasions: &[Occasion]) -> impl Iterator<Item = &'static str> {
+    let gates = listed().filter(|gate| gate.occasions.iter().any(|own| occasions.contains(own)));
+    gates.filter(|gate| gate.acceptable != Acceptable::Never).map(|gate| gate.name)
 }
 
 /// A known name is suggested for a mistyped name only if their similarity is at least this value.
@@ -364,9 +341,14 @@ pub fn suggestion(unknown: &str, known: &[&str]) -> String {
 }
 
 impl Gate {
+    /// Whether the gate is checked for a plan with this policy.
+    pub fn applies_to(&self, policy: &Policy) -> bool {
+        self.occasions.contains(&Occasion::of(policy))
+    }
+
     /// All problems that this gate finds for a plan with this policy.
     pub fn findings(&self, situation: &Situation<'_>, policy: &Policy) -> Vec<Finding> {
-        match (&self.check, situation.cluster()) {
+        let mut findings = match (&self.check, situation.cluster()) {
             (GateCheck::Machines(look), _) => look(situation),
             (GateCheck::Elsewhere, _) => Vec::new(),
             (_, None) => {
@@ -378,7 +360,12 @@ impl Gate {
                 situation.nodes().filter_map(|node| Some(look(situation, node)?.on(node.name))).collect()
             }
             (GateCheck::Plan(look), Some(_)) => look(situation, policy),
+        };
+        if Occasion::of(policy) == Occasion::Renewal {
+            let is_worker = |name: &NodeName| situation.node(name).is_some_and(|node| !node.control_plane());
+            findings.retain(|finding| !finding.node.as_ref().is_some_and(is_worker));
         }
+        findings
     }
 
     /// Converts this gate's findings into refusals. Findings that the operator has accepted are
@@ -483,7 +470,7 @@ pub fn closed_before(
     policy: &Policy,
 ) -> Option<(&'static str, String)> {
     // `Hold::by_storage` checks storage, because it also knows the age of the report.
-    let asked = all().filter(|gate| gate.when.is_before(role) && gate.name != storage::DEGRADED.name);
+    let asked = of(policy).filter(|gate| gate.when.is_before(role) && gate.name != storage::DEGRADED.name);
     let mut refusals = asked.flat_map(|gate| gate.refusals(situation, policy, &mut Causes::new()));
     let closed = refusals.find(|refusal| !refusal.is_accepted(policy))?;
     Some((closed.rule, closed.message))

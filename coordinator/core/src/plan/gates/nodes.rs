@@ -3,7 +3,8 @@
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::Policy;
 
-use super::{Acceptable, Finding, Gate, GateCheck, When};
+use super::Occasion::{Check, Maintenance, Renewal, Replacement, Undo, Upgrade};
+use super::{Acceptable, Finding, Gate, GateCheck, Needs, When};
 use crate::cluster::NodeObject;
 use crate::lists::listed_if_any;
 use crate::plan::sequence;
@@ -14,6 +15,7 @@ use crate::plan::situation::{Candidate, Situation};
 pub(in crate::plan) static NOT_READY: Gate = Gate {
     name: "node-not-ready",
     about: "every Node is Ready",
+    occasions: &[Upgrade, Undo, Maintenance, Renewal, Replacement, Check(Needs::Nodes)],
     acceptable: Acceptable::Never,
     when: When::Between,
     check: GateCheck::Nodes(|_, node| {
@@ -36,6 +38,7 @@ pub(in crate::plan) fn not_ready(name: &NodeName) -> String {
 pub(super) static ONE_ZONE: Gate = Gate {
     name: "one-zone",
     about: "the control planes are in more than one zone (not checked for a single control plane)",
+    occasions: &[Upgrade, Undo, Check(Needs::Nodes)],
     acceptable: Acceptable::Always,
     when: When::Before,
     check: GateCheck::Once(|situation, _| {
@@ -55,6 +58,7 @@ pub(super) static ONE_ZONE: Gate = Gate {
 pub(super) static DRAIN_ONLY_NODE: Gate = Gate {
     name: sequence::DRAIN_ONLY_NODE,
     about: "pods that are evicted from a node can run on another node",
+    occasions: &[Upgrade, Undo, Maintenance, Replacement, Check(Needs::Nodes)],
     acceptable: Acceptable::Always,
     when: When::Before,
     check: GateCheck::Plan(|situation, policy| drain_without_takers(situation, policy).into_iter().collect()),

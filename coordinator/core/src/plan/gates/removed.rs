@@ -5,7 +5,8 @@ use liftlock_proto::plan::Policy;
 use liftlock_proto::version::KubernetesVersion;
 use std::collections::BTreeSet;
 
-use super::{Acceptable, Finding, Gate, GateCheck, Situation, When};
+use super::Occasion::{Check, Undo, Upgrade};
+use super::{Acceptable, Finding, Gate, GateCheck, Needs, Situation, When};
 use crate::cluster::edits::Edit;
 use crate::cluster::{ControlPlaneReport, ExtraArgument, Fact, RequestedApi, StoredKind};
 use crate::lists::listed_if_any;
@@ -22,6 +23,7 @@ const KUBEADM_FLAGS: &str = "/var/lib/kubelet/kubeadm-flags.env";
 pub(in crate::plan) static UNKNOWN_MINOR: Gate = Gate {
     name: "unknown-minor",
     about: "this version of Liftlock knows the changes in the target minor version, or the rehearsal passes",
+    occasions: &[Upgrade, Check(Needs::Nothing)],
     acceptable: Acceptable::Always,
     when: When::Before,
     check: GateCheck::Plan(|situation, policy| {
@@ -91,6 +93,7 @@ fn why_unknown(target: u16) -> Option<String> {
 pub(super) static KUBELET_FLAG: Gate = Gate {
     name: "removed-kubelet-flag",
     about: "the target version supports every flag that a kubelet uses",
+    occasions: &[Upgrade, Undo],
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
     check: GateCheck::Nodes(|situation, node| {
@@ -122,6 +125,7 @@ pub(super) static KUBELET_FLAG: Gate = Gate {
 pub(super) static FEATURE_GATE: Gate = Gate {
     name: "removed-feature-gate",
     about: "the target version supports every feature gate that is set",
+    occasions: &[Upgrade, Undo, Check(Needs::Nothing)],
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
     check: GateCheck::Cluster(|situation, cluster| {
@@ -161,6 +165,7 @@ pub(super) static FEATURE_GATE: Gate = Gate {
 pub(super) static ARGUMENT: Gate = Gate {
     name: "removed-argument",
     about: "the target version accepts every argument of the control plane components",
+    occasions: &[Upgrade, Undo, Check(Needs::Nothing)],
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
     check: GateCheck::Once(|situation, cluster| {
@@ -193,6 +198,7 @@ pub(super) static ARGUMENT: Gate = Gate {
 pub(super) static ADMISSION_PLUGIN: Gate = Gate {
     name: "removed-admission-plugin",
     about: "the target version supports every admission plugin that is set",
+    occasions: &[Upgrade, Undo, Check(Needs::Nothing)],
     acceptable: Acceptable::IfUnknown,
     when: When::Before,
     check: GateCheck::Once(|situation, cluster| {
@@ -216,6 +222,7 @@ pub(super) static ADMISSION_PLUGIN: Gate = Gate {
 pub(super) static API: Gate = Gate {
     name: "removed-api",
     about: "the target version serves every API version that clients request",
+    occasions: &[Upgrade, Undo, Check(Needs::Requests)],
     acceptable: Acceptable::Always,
     when: When::Before,
     check: GateCheck::Nodes(|situation, node| {
@@ -248,6 +255,7 @@ pub(super) fn unserved(requested: &[RequestedApi], (from, to): (u16, u16), serve
 pub(super) static STORED: Gate = Gate {
     name: "stored-objects",
     about: "the target version can read every stored object",
+    occasions: &[Upgrade, Undo, Check(Needs::Nothing)],
     acceptable: Acceptable::Always,
     when: When::Before,
     check: GateCheck::Once(|situation, cluster| {

@@ -1,12 +1,14 @@
 //! The gate for replicated storage.
 
-use super::{Acceptable, Finding, Gate, GateCheck, When};
+use super::Occasion::{Check, Maintenance, Replacement, Undo, Upgrade};
+use super::{Acceptable, Finding, Gate, GateCheck, Needs, When};
 use crate::lists::listed_if_any;
 
 /// Keeps every node up while some data lacks a copy. That node could hold the last one.
 pub static DEGRADED: Gate = Gate {
     name: "storage-degraded",
     about: "Rook-Ceph, Longhorn and CloudNativePG have all copies of their data",
+    occasions: &[Upgrade, Undo, Maintenance, Replacement, Check(Needs::Nothing)],
     acceptable: Acceptable::Always,
     when: When::Between,
     check: GateCheck::Once(|_, cluster| {

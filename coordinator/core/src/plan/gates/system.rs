@@ -2,7 +2,8 @@
 
 use liftlock_proto::kube_proxy::MAX_NODES_TO_WAIT_FOR;
 
-use super::{Acceptable, Finding, Gate, GateCheck, When};
+use super::Occasion::{Check, Maintenance, Undo, Upgrade};
+use super::{Acceptable, Finding, Gate, GateCheck, Needs, When};
 use crate::cluster::{Replicas, Workload};
 use crate::lists::listed_if_any;
 
@@ -17,6 +18,7 @@ const LAST_TO_WAIT_FOR_COREDNS: u16 = 20;
 pub(super) static COREDNS_UNREADY: Gate = Gate {
     name: "coredns-unready",
     about: "at least one CoreDNS pod is ready",
+    occasions: &[Upgrade, Undo, Maintenance, Check(Needs::Nothing)],
     acceptable: Acceptable::Always,
     when: When::Between,
     check: GateCheck::Once(|situation, cluster| {
@@ -39,6 +41,7 @@ pub(super) static COREDNS_UNREADY: Gate = Gate {
 pub(super) static COREDNS_DEGRADED: Gate = Gate {
     name: "coredns-degraded",
     about: "all CoreDNS pods are ready",
+    occasions: &[Upgrade, Undo, Check(Needs::Nothing)],
     acceptable: Acceptable::Always,
     when: When::Before,
     check: GateCheck::Once(|_, cluster| {
@@ -64,6 +67,7 @@ fn missing(Replicas { wanted, ready }: Replicas, consequence: &str) -> String {
 pub(super) static PODS: Gate = Gate {
     name: "system-pods",
     about: "all pods of kube-system, of the network plug-in and of other node-critical DaemonSets are ready and up to date",
+    occasions: &[Upgrade, Undo, Check(Needs::Nothing)],
     acceptable: Acceptable::Always,
     when: When::Before,
     check: GateCheck::Once(|_, cluster| {
@@ -91,6 +95,7 @@ pub(super) static PODS: Gate = Gate {
 pub(super) static KUBE_PROXIES: Gate = Gate {
     name: "kube-proxy-rolling",
     about: "kube-proxy is ready and up to date on every node (checked only if there are at most 10 nodes)",
+    occasions: &[Upgrade, Undo, Maintenance, Check(Needs::Nothing)],
     acceptable: Acceptable::Always,
     when: When::BeforeWorkers,
     check: GateCheck::Once(|situation, cluster| {

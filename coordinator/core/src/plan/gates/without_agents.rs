@@ -7,43 +7,9 @@ use liftlock_proto::plan::Policy;
 use liftlock_proto::v1::ManifestFacts;
 use liftlock_proto::version::KubernetesVersion;
 
-use super::{
-    Finding, Gate, Verdict, admission, etcd, kubelets, machines, nodes, removed, storage, stored_manifests,
-    system,
-};
+use super::{Finding, Gate, Needs, Occasion, Verdict, listed, removed, stored_manifests};
 use crate::cluster::{ClusterReport, Fact, RequestedApi};
 use crate::plan::situation::Situation;
-
-/// What a gate needs besides its own facts, which can say themselves that they are unknown.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Needs {
-    Nothing,
-    Nodes,
-    NodesAndConfiguration,
-}
-
-static ANSWERED: [(&Gate, Needs); 20] = [
-    (&nodes::NOT_READY, Needs::Nodes),
-    (&kubelets::UNKNOWN, Needs::Nodes),
-    (&kubelets::SKEW, Needs::Nodes),
-    (&kubelets::KUBEADM_SKEW, Needs::Nodes),
-    (&etcd::EXTERNAL, Needs::NodesAndConfiguration),
-    (&etcd::API_OUTAGE, Needs::NodesAndConfiguration),
-    (&system::COREDNS_UNREADY, Needs::Nothing),
-    (&system::COREDNS_DEGRADED, Needs::Nothing),
-    (&system::PODS, Needs::Nothing),
-    (&system::KUBE_PROXIES, Needs::Nothing),
-    (&storage::DEGRADED, Needs::Nothing),
-    (&admission::LONE_WEBHOOK, Needs::Nodes),
-    (&nodes::ONE_ZONE, Needs::Nodes),
-    (&removed::UNKNOWN_MINOR, Needs::Nothing),
-    (&removed::FEATURE_GATE, Needs::Nothing),
-    (&removed::ARGUMENT, Needs::Nothing),
-    (&removed::ADMISSION_PLUGIN, Needs::Nothing),
-    (&removed::STORED, Needs::Nothing),
-    (&machines::CONTAINER_RUNTIME, Needs::Nodes),
-    (&nodes::DRAIN_ONLY_NODE, Needs::Nodes),
-];
 
 /// What the API says about a cluster.
 pub struct Seen {
@@ -70,23 +36,32 @@ pub(in crate::plan) fn answers(
     (from, to): (KubernetesVersion, KubernetesVersion),
     policy: &Policy,
 ) -> Vec<Answer> {
-    let findings = |(gate, needs): (&'static Gate, Needs)| {
-        let nodes = seen.nodes_unread.as_ref().filter(|_| needs != Needs::Nothing);
-        let configuration =
-            seen.configuration_unread.as_ref().filter(|_| needs == Needs::NodesAndConfiguration);
-        let findings = match nodes.or(configuration) {
-            Some(why) => vec![Finding::unknown(&format!("whether {}", gate.about), why)],
-            None => stops.iter().flat_map(|situation| gate.findings(situation, policy)).collect(),
-        };
-        (gate, findings)
+    let at_each_stop = |gate: &Gate, unread: Option<&String>| match unread {
+        Some(why) => vec![Finding::unknown(&format!("whether {}", gate.about), why)],
+        None => stops.iter().flat_map(|situation| gate.findings(situation, policy)).collect(),
     };
-    let mut found = Vec::from(ANSWERED.map(findings));
-    let requested = Finding::of("which API versions are in use", &seen.requested, |requested| {
-        removed::unserved(requested, (from.minor, to.minor), "that answered")
-    });
-    found.push((&removed::API, requested.into_iter().collect()));
-    found.extend(stored_manifests::findings(&seen.manifests, from, to));
-    found.into_iter().map(|(gate, findings)| judged(gate, findings, policy)).collect()
+    let (nodes, in_manifests) =
+        (seen.nodes_unread.as_ref(), stored_manifests::findings(&seen.manifests, from, to));
+    let answer = |gate: &'static Gate| {
+        let needs = gate.occasions.iter().find_map(|occasion| match occasion {
+            Occasion::Check(needs) => Some(needs),
+            _ => None,
+        })?;
+        let findings = match needs {
+            Needs::Nothing => at_each_stop(gate, None),
+            Needs::Nodes => at_each_stop(gate, nodes),
+            Needs::NodesAndConfiguration => at_each_stop(gate, nodes.or(seen.configuration_unread.as_ref())),
+            Needs::Requests => {
+                let unserved = |requested: &Vec<_>| {
+                    removed::unserved(requested, (from.minor, to.minor), "that answered")
+                };
+                Finding::of("which API versions are in use", &seen.requested, unserved).into_iter().collect()
+            }
+            Needs::Manifests => in_manifests.iter().find(|(own, _)| own.name == gate.name)?.1.clone(),
+        };
+        Some(judged(gate, findings, policy))
+    };
+    listed().filter_map(answer).collect()
 }
 
 fn judged(gate: &'static Gate, findings: Vec<Finding>, policy: &Policy) -> Answer {

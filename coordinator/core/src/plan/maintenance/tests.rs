@@ -1,7 +1,10 @@
+use liftlock_proto::plan::{PlanKind, Role};
+
 use super::*;
 use crate::fixtures::{cluster_at, order, rules, version};
 use crate::plan::catalogue::OPEN;
-use crate::plan::path::make_path;
+use crate::plan::coordinator_node;
+use crate::plan::path::{Path, make_path};
 
 /// w1 asks for a reboot, and only w2 has containerd 1.x.
 fn cluster(minor: u16) -> ClusterReport {
@@ -15,8 +18,13 @@ fn cluster(minor: u16) -> ClusterReport {
 }
 
 fn planned(report: &ClusterReport, selection: Maintenance, policy: &Policy) -> Result<Plan, Vec<Refusal>> {
-    make_path(report, version(33), &Policy { maintenance: Some(selection), ..policy.clone() }, &OPEN)
-        .map(|path| path.first)
+    make_path(
+        report,
+        version(33),
+        &Policy { kind: PlanKind::Maintenance(selection), ..policy.clone() },
+        &OPEN,
+    )
+    .map(|path| path.first)
 }
 
 fn rebooting(reboot: RebootPolicy) -> Policy {
@@ -77,4 +85,17 @@ fn runtime_in_the_plan_opens_its_gate_and_comes_before_the_kubelet() {
         steps.windows(3).any(|three| three == ["drain", "upgrade-runtime", "install-kubelet"]),
         "{steps:?}"
     );
+}
+
+#[test]
+fn plan_says_what_a_reboot_means_for_the_coordinator() {
+    let report = ClusterReport { coordinator_on: ["cp1".parse().unwrap()].into(), ..cluster(33) };
+    let note = |reboot| {
+        let first = planned(&report, Maintenance::default(), &rebooting(reboot)).unwrap();
+        coordinator_node::note(&Path { first, onward: Vec::new() }, &report)
+    };
+    assert!(
+        note(RebootPolicy::Always).unwrap().starts_with("cp1 runs the coordinator. While this node reboots")
+    );
+    assert_eq!(note(RebootPolicy::IfNeeded), None, "only w1 reboots");
 }

@@ -9,6 +9,7 @@ use crate::cluster::{Drift, RequestedApi, Setting};
 use crate::fixtures::{accepting, cluster, name, order, rules};
 use crate::plan::catalogue::OPEN;
 use crate::plan::planning::make_plan;
+use crate::plan::seal::is_sealed;
 use crate::plan::sequence::API_OUTAGE;
 use crate::rollout::path_progress::Stop;
 
@@ -185,9 +186,9 @@ fn path_to_an_older_or_unavailable_version_is_refused() {
 #[test]
 fn hash_check_detects_a_modified_plan_in_an_upgrade_path() {
     let mut path = path(&report(3, 2, minor(19, 7)), minor(21, 2));
-    assert_eq!(path.unsealed(), None);
+    assert!(path.plans().all(is_sealed));
     path.onward[0].nodes.swap(0, 1);
-    assert_eq!(path.unsealed().map(|plan| plan.to_version), Some(minor(21, 2)));
+    assert_eq!(path.plans().find(|plan| !is_sealed(plan)).map(|plan| plan.to_version), Some(minor(21, 2)));
 }
 
 #[test]

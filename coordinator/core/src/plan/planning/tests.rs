@@ -1,11 +1,16 @@
 use std::collections::BTreeMap;
 
+use liftlock_proto::argv;
 use liftlock_proto::blocked::{NodePolicy, OnBlocked};
+use liftlock_proto::name::NodeName;
+use liftlock_proto::plan::Role;
+use liftlock_proto::step::Step;
 use liftlock_proto::workers::{Pool, Workers};
 
 use super::*;
 use crate::cluster::{Drift, Obstacle, Replicas};
 use crate::fixtures::{accepting, cluster, name, order, owned, rules, version};
+use crate::plan::blocked;
 use crate::plan::sequence::{API_OUTAGE, DRAIN_ONLY_NODE};
 
 const FROM: KubernetesVersion = KubernetesVersion::new(1, 19, 7);

@@ -18,29 +18,18 @@ use liftlock_proto::version::KubernetesVersion;
 
 use crate::cluster::{AgentReport, ClusterReport, ControlPlaneReport, Etcd, NodeReport};
 use crate::lists::listed_or_none;
-use crate::plan::gates::{
-    self, cannot_join_on_cgroup_v1, etcd_alarm, has_external_etcd, not_ready, suggestion,
-};
+use crate::plan::gates::{self, cannot_join_on_cgroup_v1, etcd_alarm, has_external_etcd, not_ready};
 use crate::plan::membership::Membership;
-use crate::plan::planning::{planned_node, seal, shared_option_rules};
+use crate::plan::pipeline::{self, planned_node, shared_option_rules};
 use crate::plan::refusal::Refusal;
-use crate::plan::sequence::{API_OUTAGE, DRAIN_ONLY_NODE, end_memberships, join, leave, prepare_to_join};
+use crate::plan::seal::seal;
+use crate::plan::sequence::{end_memberships, join, leave, prepare_to_join};
+use crate::plan::situation::Situation;
 
 /// The name of the gate that refuses to replace a node whose agent is disconnected. Such a node may
 /// still run its pods. By accepting this gate, the operator confirms that the machine is
 /// permanently off.
 pub const NODE_IS_GONE: &str = gates::request::NODE_IS_GONE.name;
-
-/// The gates whose findings an operator can accept when a node is replaced.
-pub const ACCEPTABLE_GATES: [&str; 7] = [
-    API_OUTAGE,
-    DRAIN_ONLY_NODE,
-    gates::request::DRAIN_WILL_HALT.name,
-    NODE_IS_GONE,
-    gates::request::KURED_LOCK.name,
-    gates::storage::DEGRADED.name,
-    gates::request::WORKLOADS_WORSE.name,
-];
 
 /// Makes a plan that replaces one node with another machine. The machine joins at the Kubernetes
 /// version that the cluster runs.
@@ -54,12 +43,8 @@ pub fn plan(
     Replacement { old, with }: &Replacement,
     policy: &Policy,
 ) -> Result<Plan, Vec<Refusal>> {
-    let mut refusals = refuse_unknown_gates(policy);
-    refusals.extend(shared_option_rules(policy));
-    let Some(cluster) = &report.cluster else {
-        refusals.push(Refusal::no_report(report.no_report_message()));
-        return Err(refusals);
-    };
+    let cluster = pipeline::cluster(&Situation::new(report, target), policy)?;
+    let mut refusals = shared_option_rules(policy);
     refusals.extend(new_node(report, target, with, Some(old), policy));
     let Some(node) = report.nodes.get(old).filter(|node| node.object.is_some()) else {
         refusals.push(refusal!(
@@ -79,17 +64,20 @@ pub fn plan(
     if node.is_control_plane() {
         refusals.extend(etcd(cluster, old, answers));
     }
-    let actor = actor(report, &[old, with]);
-    if actor.is_none() {
-        refusals.push(refusal!(
+    if report.coordinator_on.contains(old) {
+        refusals.push(coordinator_refusal(old));
+    }
+    let actor = actor(report, &[old, with]).ok_or_else(|| {
+        refusal!(
             &gates::request::NO_OTHER_CONTROL_PLANE,
             "no remaining control plane has both a connected agent and a working API server. Note: Liftlock \
              needs such a control plane to add {with} to the cluster and to remove {old}. Hint: See \
              `liftlock nodes`"
-        ));
-    }
-    refusals.retain(|refusal| !refusal.is_accepted(policy));
-    let Some(actor) = actor.filter(|_| refusals.is_empty()) else { return Err(refusals) };
+        )
+    });
+    refusals.extend(actor.clone().err());
+    pipeline::admit(refusals, policy)?;
+    let actor = actor.map_err(|refusal| vec![refusal])?;
 
     let role = if node.is_control_plane() { Role::ControlPlane } else { Role::Worker };
     let planned = |name: &NodeName, role, prepare, steps| {
@@ -107,18 +95,18 @@ pub fn plan(
     seal(target, target, nodes, policy, Vec::new())
 }
 
-fn refuse_unknown_gates(policy: &Policy) -> Vec<Refusal> {
-    let is_known = |name: &str| ACCEPTABLE_GATES.iter().any(|rule| rule.eq_ignore_ascii_case(name));
-    let unknown = policy.accepted.iter().filter(|name| !is_known(name));
-    unknown
-        .map(|name| {
-            refusal!(
-                &gates::request::UNKNOWN_CONSENT,
-                "\"{name}\" is not a gate that you can accept when you replace a node: {}",
-                suggestion(name, &ACCEPTABLE_GATES)
-            )
-        })
-        .collect()
+/// The coordinator survives the reset of its node. But people switch a replaced machine off.
+fn coordinator_refusal(old: &NodeName) -> Refusal {
+    let gate = &gates::request::RUNS_COORDINATOR;
+    refusal!(
+        gate,
+        "{old} runs Liftlock's coordinator, which does not move to the new machine. Note: Without its CA and \
+         its database, every agent must enrol again, and no upgrade can be undone. Hint: First move it with \
+         `liftlock backup` and `liftlock restore` (docs/upkeep.md). Hint: If the machine stays on, or a \
+         standby can take over, use --accept {}",
+        gate.name
+    )
+    .acceptable_if(true)
 }
 
 /// The machines that have not joined any cluster and whose agents are connected.

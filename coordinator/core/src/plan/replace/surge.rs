@@ -32,10 +32,11 @@ use crate::lists::{listed, listed_or_none};
 use crate::plan::blocked;
 use crate::plan::gates::{self, has_external_etcd};
 use crate::plan::membership::Membership;
-use crate::plan::planning::{planned_node, seal};
+use crate::plan::pipeline::planned_node;
 use crate::plan::pools::Arrangement;
 use crate::plan::refusal::Refusal;
 use crate::plan::replace::replacement::{actor, etcd, new_node, remaining_node_refusals, unjoined_machines};
+use crate::plan::seal::seal;
 use crate::plan::sequence::{
     drain_worker, end_memberships, join, keep_a_snapshot, leave, prepare_to_join, without_etcd,
 };

@@ -1,18 +1,21 @@
+use liftlock_proto::plan::PlanKind;
+
 use super::*;
 use crate::fixtures::{cluster_at, order, rules, version};
 use crate::plan::catalogue::OPEN;
 use crate::plan::path::{Path, make_path, make_stop};
+use crate::plan::stop_kind::StopKind;
 
 fn upgraded_to(minor: u16) -> (ClusterReport, Policy) {
     let mut report = cluster_at(minor);
     for node in ["cp1", "cp2", "cp3", "w1", "w2"] {
         report.agent_mut(node).findings.downgrades = true;
     }
-    (report, Policy { undoes: Some(version(minor)), ..Policy::default() })
+    (report, Policy { kind: PlanKind::Undo { from: version(minor) }, ..Policy::default() })
 }
 
 fn stages(path: &Path) -> Vec<(Stage, String)> {
-    path.plans().map(|plan| (Stage::of(plan).unwrap(), order(plan).join(" "))).collect()
+    path.plans().map(|plan| (StopKind::of(plan).stage().unwrap(), order(plan).join(" "))).collect()
 }
 
 // Invariant: UNDO-1

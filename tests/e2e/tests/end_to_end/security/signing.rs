@@ -81,6 +81,26 @@ async fn rollout_waits_until_both_required_operators_have_signed() {
     ends(&fleet, RolloutPhase::Raised).await;
 }
 
+#[tokio::test]
+async fn undo_collects_two_signatures() {
+    let (fleet, approve) = (fleet(2).await, ["approve", "--yes"]);
+    let rehearse = ["--rehearse", "--sign", &fleet.key_of("alice").unwrap()];
+    fails(&fleet, 3, &[&PLAN[..], &rehearse].concat())
+        .await
+        .must_contain(&["only a rollout can collect them"]);
+    sign(&fleet, "alice", &APPLY).await;
+    sign(&fleet, "bob", &approve).await;
+    path_ends(&fleet).await;
+    sign(&fleet, "alice", &["undo", "--yes", "--detach", "--accept", "api-outage,data-loss"]).await;
+    until_reason(&fleet, "requires 2, but the plan has 1").await;
+    sign(&fleet, "bob", &approve).await;
+    path_ends(&fleet).await;
+    assert_eq!(fleet.cluster.kubeadm_config_version(), FROM.to_string());
+    for node in ["cp1", "w1", "w2"] {
+        assert_eq!(fleet.cluster.kubelet_version(node), FROM.to_string(), "{node}");
+    }
+}
+
 // Invariant: SIGN-3
 #[tokio::test]
 async fn manual_cluster_rollback_waits_for_the_signature_of_an_operator() {

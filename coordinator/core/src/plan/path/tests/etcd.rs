@@ -5,7 +5,7 @@ use liftlock_proto::strategy::Part;
 
 use super::*;
 use crate::cluster::EtcdPin;
-use crate::plan::etcd_minors::upgraded_by;
+use crate::plan::stop_kind::StopKind;
 use crate::rollout::path_progress::PathProgress;
 
 /// A cluster with the Kubernetes version `version`. Its etcd members run the release `etcd`.
@@ -22,8 +22,9 @@ fn pin(report: &mut ClusterReport, image_tag: &str, replaced_by: Option<EtcdRele
 
 /// What each stop installs: an etcd release or a Kubernetes version.
 fn brought(path: &Path) -> Vec<String> {
-    let what =
-        |plan: &Plan| upgraded_by(plan).map_or_else(|| plan.to_version.to_string(), |etcd| etcd.to_string());
+    let what = |plan: &Plan| {
+        StopKind::of(plan).etcd().map_or_else(|| plan.to_version.to_string(), |etcd| etcd.to_string())
+    };
     path.plans().map(what).collect()
 }
 
@@ -144,7 +145,7 @@ proptest! {
             }
             .unwrap();
             prop_assert_eq!(stop.difference(&plan, &BTreeSet::new()), None);
-            if let Some(release) = upgraded_by(&plan) {
+            if let Some(release) = StopKind::of(&plan).etcd() {
                 etcd_minors::upgrade(now.report_mut(), release);
             } else {
                 let spared = spared(&now, after, &policy);

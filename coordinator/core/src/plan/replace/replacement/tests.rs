@@ -1,3 +1,5 @@
+use liftlock_proto::plan::PlanKind;
+
 use super::*;
 use crate::fixtures::{cluster_at, name, owned, version};
 use crate::plan::catalogue::OPEN;
@@ -30,12 +32,12 @@ fn dead(report: &mut ClusterReport, node: &str) {
 }
 
 fn policy(old: &str, accepted: &[&str]) -> Policy {
-    let replacement = Some(Replacement { old: name(old), with: name("n1") });
-    Policy { replacement, accepted: owned(accepted), ..Policy::default() }
+    let kind = PlanKind::Replacement(Replacement { old: name(old), with: name("n1") });
+    Policy { kind, accepted: owned(accepted), ..Policy::default() }
 }
 
 fn planned(report: &ClusterReport, policy: &Policy) -> Result<Plan, Vec<Refusal>> {
-    plan(report, version(30), policy.replacement.as_ref().unwrap(), policy)
+    plan(report, version(30), policy.kind.replacement().unwrap(), policy)
 }
 
 fn rules(report: &ClusterReport, policy: &Policy) -> Vec<&'static str> {
@@ -109,7 +111,7 @@ fn reinstalled_machine_can_replace_the_dead_node_of_the_same_name() {
     let agent = report.agent_mut("cp3");
     (agent.connected, agent.not_joined) = (true, true);
     let mut policy = policy("cp3", &[]);
-    policy.replacement.as_mut().unwrap().with = name("cp3");
+    policy.kind = PlanKind::Replacement(Replacement { old: name("cp3"), with: name("cp3") });
     let plan = planned(&report, &policy).unwrap();
     assert_eq!(changes(&plan).last().map(String::as_str), Some("cp3: kubeadm-join"));
 }
@@ -299,7 +301,7 @@ fn new_machine_with_cgroup_v1_is_refused() {
     report.agent_mut("n1").findings.cgroup_v2 = Ok(false);
     let mut policy = policy("cp3", &[NODE_IS_GONE]);
     let refusals = |policy: &Policy| {
-        plan(&report, version(35), policy.replacement.as_ref().unwrap(), policy).err().unwrap_or_default()
+        plan(&report, version(35), policy.kind.replacement().unwrap(), policy).err().unwrap_or_default()
     };
     let [Refusal { rule: "cgroup-v1", message, .. }] = &refusals(&policy)[..] else { panic!() };
     assert!(message.contains("--ignore-preflight-errors SystemVerification"), "{message}");
@@ -312,4 +314,12 @@ fn replacement_with_invalid_options_is_refused() {
     let invalid =
         Policy { ignore_preflight_errors: owned(&["a/b"]), drain_timeout_seconds: 0, ..policy("w1", &[]) };
     assert_eq!(rules(&report(), &invalid), ["preflight-name", "drain-timeout"]);
+}
+
+#[test]
+fn node_of_the_coordinator_is_replaced_only_with_consent() {
+    let report = ClusterReport { coordinator_on: [name("w1")].into(), ..report() };
+    assert_eq!(rules(&report, &policy("w1", &[])), ["runs-coordinator"]);
+    assert!(planned(&report, &policy("w1", &["runs-coordinator"])).is_ok());
+    assert!(planned(&report, &policy("w2", &[])).is_ok());
 }
