@@ -34,6 +34,7 @@ install_for() {
 
 install_tools() {
     install_for shellcheck shellcheck
+    install_for jq jq
     install_for systemd-analyze systemd
     install_for ssh-agent openssh-client
     install_for chromedriver chromium chromium-driver

@@ -65,7 +65,7 @@ CONFIG
 balancer_start() {
   local node
   case $(balancer) in
-    haproxy) machine balancer && haproxy_start balancer ;;
+    haproxy) machine balancer; haproxy_start balancer ;;
     keepalived) for node in $(control_planes); do keepalived_start "$node"; done ;;
   esac
 }
@@ -82,6 +82,6 @@ answers_itself() { [ "$(answered_by "$1")" = "$(node_address "$1")" ]; } # NODE
 check_no_detour() {
   local node
   for node in $(control_planes); do
-    [[ $(on "$node" nft list tables) != *liftlock-detour* ]] || { echo "$node still has the table of a detour"; return 1; }
+    lacks liftlock-detour on "$node" nft list tables || { echo "$node still has the table of a detour"; return 1; }
   done
 }

@@ -41,21 +41,47 @@ within() {
   done
 }
 
-# logged NAME COMMAND...: runs the command and writes its output to $LOGS/NAME.log. If the command
-# fails, prints the path of the log and its last lines.
-logged() {
-  local log=$LOGS/$1.log status=0
-  shift
-  # The command runs in a subshell with errexit. Do not put `||` after the subshell: bash would then
-  # ignore errexit inside it.
-  set +e
-  (set -e; "$@") > "$log" 2>&1 < /dev/null
-  status=$?
-  set -e
-  ((status == 0)) && return
-  { echo "--- the end of $log:"; tail -n 20 "$log"; echo "---"; } >&2
-  return "$status"
+# lacks PATTERN COMMAND...: whether the command succeeds, and prints no line with this extended
+# regular expression. `! COMMAND | grep` would also be true if the command failed, and even if it
+# only died of SIGPIPE because grep had found the pattern.
+lacks() {
+  local said
+  said=$("${@:2}") && [ "$(grep --count --text --extended-regexp -- "$1" <<< "$said")" = 0 ]
 }
+
+# attempt COMMAND...: runs the command in a subshell that ends at its first failure, and sets OUTCOME
+# to the exit status. Use this instead of `FUNCTION || …`: bash ignores errexit in everything that a
+# condition calls, and `set -e` does not bring it back. So this function dies inside a condition.
+attempt() {
+  # shellcheck disable=SC2155 # the probe is meant to fail
+  local ignored=$(trap - ERR; set -e; false; echo yes)
+  [ -z "$ignored" ] || die "\"$*\" runs inside a condition, where bash would ignore its failures: call it with \`attempt\`, and test \$OUTCOME"
+  set +e
+  (set -eE; trap 'trace $?' ERR; "$@")
+  OUTCOME=$?
+  set -e
+}
+
+# trace STATUS: says where a command has failed, because many fail without a word
+trace() {
+  local frame places=()
+  for ((frame = 1; frame < ${#FUNCNAME[@]}; frame++)); do
+    [ "${FUNCNAME[frame]}" != attempt ] || break
+    places+=("${BASH_SOURCE[frame]##*/}:${BASH_LINENO[frame - 1]}")
+  done
+  ((${#places[@]} == 0)) || echo "exit status $1 at ${places[*]}" >&2
+}
+
+# logged NAME COMMAND...: runs the command as `attempt` does, and writes its output to
+# $LOGS/NAME.log. If the command fails, prints the log's path and its last lines, and fails too.
+logged() {
+  local log=$LOGS/$1.log
+  attempt written_to "$log" "${@:2}"
+  ((OUTCOME == 0)) || { echo "--- $1 has failed. The end of $log:"; tail -n 20 "$log"; echo "---"; } >&2
+  return "$OUTCOME"
+}
+
+written_to() { "${@:2}" > "$1" 2>&1 < /dev/null; } # FILE COMMAND...
 
 # together FUNCTION ITEM...: calls the function for all items at once, waits, and dies if one call
 # failed.
@@ -91,7 +117,7 @@ cached() {
   if [ ! -e "$CACHE/$name" ]; then
     say "making $name"
     rm -rf "$CACHE/$name.part"
-    logged "make-${name//\//-}" "$1" "$CACHE/$name.part" "${@:2}" || die "could not make $name"
+    logged "make-${name//\//-}" "$1" "$CACHE/$name.part" "${@:2}"
     mv -T "$CACHE/$name.part" "$CACHE/$name"
     say "made $name in $((SECONDS - started)) s"
   fi

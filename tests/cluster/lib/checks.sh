@@ -15,6 +15,9 @@ api_server_is_ready() {
   on "$1" kubectl --kubeconfig /etc/kubernetes/admin.conf --server "https://$(node_address "$1"):6443" get --raw /readyz > /dev/null
 }
 
+# is_gone KIND NAME [OPTION...]: whether the API server answers that there is no such object
+is_gone() { lacks . kubectl_ get --ignore-not-found --output name "$@"; }
+
 # containers NODE: prints "name image" for each running container, as containerd reports it
 containers() {
   on "$1" bash -euc '
@@ -63,10 +66,10 @@ check_packages() { # VERSION: installed, and on hold as before
 }
 
 check_schedulable() {
-  local faults=0 node
-  for node in $(kubectl_ get nodes -o 'jsonpath={range .items[?(@.spec.unschedulable==true)]}{.metadata.name}{"\n"}{end}'); do
-    wrong "$node is still cordoned"
-  done
+  local faults=0 node cordoned
+  cordoned=$(kubectl_ get nodes -o 'jsonpath={range .items[?(@.spec.unschedulable==true)]}{.metadata.name}{"\n"}{end}') ||
+    wrong "cannot list the Nodes"
+  for node in $cordoned; do wrong "$node is still cordoned"; done
   ((faults == 0))
 }
 
@@ -77,6 +80,9 @@ etcdctl_() {
     --key "$client.key" "${@:2}"
 }
 
+# etcd_has NODE KEY: whether this member's own data has the key. etcdctl succeeds for a missing key too.
+etcd_has() { [ "$(etcdctl_ "$1" get --consistency=s --keys-only "$2")" = "$2" ]; }
+
 check_etcd() {
   local faults=0 node members expected=1
   [ -n "$EXTERNAL_ETCD" ] || expected=$(control_planes | wc -l)
@@ -85,7 +91,7 @@ check_etcd() {
   done
   members=$(etcdctl_ cp1 member list | grep -c ', started, .*, false$') || members=0
   [ "$members" = "$expected" ] || wrong "etcd has $members started members, not $expected"
-  [ -z "$(etcdctl_ cp1 alarm list)" ] || wrong "etcd reports an alarm"
+  lacks . etcdctl_ cp1 alarm list || wrong "etcd reports an alarm"
   ((faults == 0))
 }
 
@@ -97,14 +103,15 @@ check_cluster_version() { # VERSION
   ((faults == 0))
 }
 
-# check_backups: checks the backup on each control plane that existed before the upgrade. The backup
+# check_backups: checks the newest backup on each control plane that existed before the upgrade. It
 # must contain the old manifests, and a snapshot that etcd itself can restore. An external etcd gets
 # no snapshot, because its operator backs it up.
 check_backups() {
   local faults=0 node folder
   for node in $(control_planes); do
     [ "$node" != "${FRESH:-}" ] || continue
-    folder=$(on "$node" sh -c 'ls -d /etc/kubernetes/tmp/liftlock-*/ 2>/dev/null | tail -n 1')
+    # The name of a backup ends with its time.
+    folder=$(on "$node" sh -c 'ls -d /etc/kubernetes/tmp/liftlock-*/ 2>/dev/null || true' | awk -F- '$NF > time { time = $NF; newest = $0 } END { print newest }')
     [ -n "$folder" ] || { wrong "$node: no backup under /etc/kubernetes/tmp"; continue; }
     on "$node" bash -euc '
       [ "$(stat -c %a "$0")" = 700 ]

@@ -20,9 +20,8 @@ need() {
   ((${#missing[@]})) || return 0
   say "installing ${missing[*]}"
   export DEBIAN_FRONTEND=noninteractive
-  logged apt-update "${apt[@]}" update || die "apt-get update failed"
-  logged "apt-install-${missing[0]}" "${apt[@]}" install -y --no-install-recommends "${missing[@]}" ||
-    die "could not install ${missing[*]}"
+  logged apt-update "${apt[@]}" update
+  logged "apt-install-${missing[0]}" "${apt[@]}" install -y --no-install-recommends "${missing[@]}"
 }
 
 # debian_mirror: the URL of this machine's Debian mirror.

@@ -36,6 +36,10 @@ etcd_config() {
   fi
 }
 
+# api_server_config: the settings for the API server in kubeadm's configuration. Scenarios may replace
+# this function.
+api_server_config() { echo '{}'; }
+
 cluster_config() { # CERTIFICATE-KEY
   cat <<CONFIG
 apiVersion: kubeadm.k8s.io/$(config_api)
@@ -49,6 +53,7 @@ kind: ClusterConfiguration
 kubernetesVersion: "$FROM"
 certificatesDir: "$CERTIFICATES"
 etcd: $(etcd_config)
+apiServer: $(api_server_config)
 controlPlaneEndpoint: "$(api_endpoint)"
 networking: {podSubnet: 10.244.0.0/16, serviceSubnet: 10.96.0.0/16}
 # The script node-boot gives each node its pod subnet, so the controller manager must not allocate

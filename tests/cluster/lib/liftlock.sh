@@ -125,7 +125,7 @@ refused() {
 # liftlock_logs: saves the services' logs in $LOGS
 liftlock_logs() {
   local node
-  on coordinator journalctl --no-pager --unit liftlock --unit 'liftlock-hook@*' > "$LOGS/coordinator.log" 2>&1 || true
+  on "${COORDINATOR_ON:-coordinator}" journalctl --no-pager --unit liftlock --unit 'liftlock-hook@*' > "$LOGS/coordinator.log" 2>&1 || true
   for node in $(nodes); do
     on "$node" journalctl --no-pager --unit liftlock-agent --unit liftlock-agent-network > "$LOGS/agent-$node.log" 2>&1 || true
     on "$node" journalctl --no-pager --unit kubelet --lines 500 > "$LOGS/kubelet-$node.log" 2>&1 || true

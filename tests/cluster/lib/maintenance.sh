@@ -33,7 +33,7 @@ NODE
 }
 
 node_info() { kubectl_ get node "$(named "$1")" -o "jsonpath={.status.nodeInfo.$2}"; } # NODE FIELD
-has_rebooted() { [ "$(node_info "$1" bootID)" != "$(cat /proc/sys/kernel/random/boot_id)" ]; } # NODE
+has_rebooted() { lacks "^($(< /proc/sys/kernel/random/boot_id))?\$" node_info "$1" bootID; } # NODE
 
 # runs_containerd NODE MAJOR
 runs_containerd() { on "$1" ctr version | grep --after-context 1 ^Server | grep --extended-regexp "Version: +v?$2\."; }

@@ -23,15 +23,18 @@ keeps_secrets() {
   secret=$(let_in)
   [ -n "$secret" ] || echo "the cluster has no bootstrap token of Liftlock"
   for secret in $secret; do
-    ! on coordinator grep --recursive --quiet --text -- "$secret" /var/lib/liftlock-coordinator || echo "the coordinator's files contain the secret of a bootstrap token"
-    ! on coordinator journalctl --quiet | grep --quiet -- "$secret" || echo "the coordinator's journal contains the secret of a bootstrap token"
+    no_file_has "$secret" coordinator /var/lib/liftlock-coordinator || echo "the coordinator's files contain the secret of a bootstrap token"
+    lacks "$secret" on coordinator journalctl --quiet || echo "the coordinator's journal contains the secret of a bootstrap token"
+    lacks "$secret" cat "$LOGS"/{apply.log,plan.txt} || echo "the operator's output contains the secret of a bootstrap token"
     for node in $(nodes); do
-      ! on "$node" grep --recursive --quiet --text -- "$secret" /var/lib/liftlock || echo "the agent's files on $node contain the secret of a bootstrap token"
-      ! on "$node" journalctl --quiet | grep --quiet -- "$secret" || echo "the journal of $node contains the secret of a bootstrap token"
-      ! grep --quiet -- "$secret" "$LOGS"/{apply,plan}.* || echo "the operator's output contains the secret of a bootstrap token"
+      no_file_has "$secret" "$node" /var/lib/liftlock || echo "the agent's files on $node contain the secret of a bootstrap token"
+      lacks "$secret" on "$node" journalctl --quiet || echo "the journal of $node contains the secret of a bootstrap token"
     done
   done
 }
 
+# no_file_has TEXT MACHINE FOLDER: grep exits with 1 only if it has read everything and found nothing
+no_file_has() { on "$2" sh -c 'grep --recursive --quiet --text -- "$0" "$1"; [ $? = 1 ]' "$1" "$3"; }
+
 # has_no_node NODE
-has_no_node() { ! kubectl_ get node "$(named "$1")" > /dev/null 2>&1; }
+has_no_node() { is_gone node "$(named "$1")"; }

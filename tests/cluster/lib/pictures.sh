@@ -6,9 +6,9 @@
 pictures_prepare() {
   need chromium fonts-dejavu-core pngquant tmux
   # On a loopback address, the page needs no certificate.
-  on coordinator sh -c 'echo "page-listen = \"127.0.0.1:7444\"" >> /etc/liftlock/coordinator.toml' &&
-    on coordinator systemctl restart liftlock &&
-    within 60 "the agents of all nodes to connect again" agents_connected
+  on coordinator sh -c 'echo "page-listen = \"127.0.0.1:7444\"" >> /etc/liftlock/coordinator.toml'
+  on coordinator systemctl restart liftlock
+  within 60 "the agents of all nodes to connect again" agents_connected
 }
 
 # pictures_take FOLDER: saves screen.png, page.png and page-phone.png in this folder, while kubeadm

@@ -1,8 +1,7 @@
 # shellcheck shell=bash
 # Damages etcd, and restores it with exactly the commands that `liftlock etcd restore` prints.
 
-etcd_runs() { [ -n "$(on "$1" crictl ps --quiet --name '^etcd$')" ]; }
-no_etcd_runs() { ! etcd_runs "$1"; }
+no_etcd_runs() { lacks . on "$1" crictl ps --quiet --name '^etcd$'; }
 
 # etcd_ruined NODE COMMAND...: stops etcd, damages its data with the command, and starts etcd again
 etcd_ruined() {
@@ -25,8 +24,8 @@ etcds_tools_back() { local node; for node in "$@"; do on "$node" mv /srv/etcdctl
 followed() {
   local file=$1 instruction node words
   shift
-  jq --exit-status 'all(.stages[]; .node != null and all(.instructions[]; .run != null))' "$file" > /dev/null ||
-    die "liftlock etcd restore has printed an instruction without a command"
+  holds 'any(.stages[].instructions[]; true) and all(.stages[]; .node != null and all(.instructions[]; .run != null))' < "$file" ||
+    die "liftlock etcd restore has printed no instruction, or one without a command"
   while IFS= read -r -u 3 instruction; do
     node=$(jq --raw-output .node <<< "$instruction")
     mapfile -t words < <(jq --raw-output '.run[]' <<< "$instruction")

@@ -22,8 +22,8 @@ split_start() {
     folder="$tree/core:/stable:/$(minor_of "$version")/$1"
     mkdir -p "$folder"
     case $1 in
-      deb) cp "$CACHE/$(packages_name "$version")"/*.deb "$folder" && (cd "$folder" && dpkg-scanpackages --multiversion . > Packages) ;;
-      rpm) cp "$CACHE/$(rpms_name "$version")"/*.rpm "$folder" && createrepo_c --quiet "$folder" ;;
+      deb) cp "$CACHE/$(packages_name "$version")"/*.deb "$folder"; (cd "$folder" && dpkg-scanpackages --multiversion . > Packages) ;;
+      rpm) cp "$CACHE/$(rpms_name "$version")"/*.rpm "$folder"; createrepo_c --quiet "$folder" ;;
     esac
   done
   need busybox-static
@@ -107,4 +107,4 @@ sent_outside() { on "$1" iptables --list OUTSIDE --numeric --verbose --exact | a
 
 # all_offline MANAGER: whether all agents report that MANAGER installs their packages from the
 # folder $OFFLINE
-all_offline() { liftlock nodes -o json | jq --exit-status --arg words "$1 in $OFFLINE" '[.[].packages] | unique == [$words]'; }
+all_offline() { liftlock nodes -o json | holds '[.[].packages] | unique == [$words]' --arg words "$1 in $OFFLINE"; }

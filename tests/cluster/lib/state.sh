@@ -37,6 +37,8 @@ state() {
 # state_differs BEFORE AFTER [PATTERN]: prints the lines that differ between two records. Ignores
 # lines that begin with the pattern.
 state_differs() {
-  local ignored=${3:-nothing}
-  diff <(grep -Ev "^($ignored)" "$1") <(grep -Ev "^($ignored)" "$2") | grep '^[<>]' | cut -c-300
+  local ignored=${3:-nothing} before after
+  before=$(grep -Ev "^($ignored)" "$1")
+  after=$(grep -Ev "^($ignored)" "$2")
+  { diff <(echo "$before") <(echo "$after") || (($? == 1)); } | sed -n '/^[<>]/p' | cut -c-300
 }

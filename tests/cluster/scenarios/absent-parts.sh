@@ -26,7 +26,7 @@ certificates() { on cp1 sha256sum "$CERTIFICATES/apiserver.crt" "$CERTIFICATES/a
 proof() {
   local kind
   for kind in configmap daemonset; do
-    [ -z "$(kubectl_ --namespace kube-system get "$kind" kube-proxy --ignore-not-found)" ] || echo "kubeadm has added the $kind kube-proxy"
+    is_gone "$kind" kube-proxy --namespace kube-system || echo "kubeadm has added the $kind kube-proxy"
   done
   diff "$LOGS/certificates.txt" <(certificates) || echo "certificates were replaced, although their CA's key is not there"
 }

@@ -68,7 +68,7 @@ proof() {
   said=$(kubectl_ get deployment metrics --namespace metrics -o 'jsonpath={.spec.template.spec.containers[0].env[0].value} {.status.updatedReplicas}')
   [ "$said" = "second 1" ] || echo "the new Deployment is not rolled out: $said"
   kubectl_ get configmap new theirs --namespace metrics > /dev/null || echo "a ConfigMap is missing: new or theirs"
-  ! kubectl_ get configmap old --namespace metrics > /dev/null 2>&1 || echo "the ConfigMap old still exists, but is no longer in the manifests"
+  is_gone configmap old --namespace metrics || echo "the ConfigMap old still exists, but is no longer in the manifests"
   said=$(kubectl_ get configmap liftlock-addons --namespace kube-system -o 'jsonpath={.data.applied\.json}' | jq --raw-output '"\(.set) \(.complete) \(.objects | length)"')
   [ "$said" = "$TO true 3" ] || echo "the ConfigMap liftlock-addons says $said, not $TO true 3"
 }

@@ -11,9 +11,9 @@ proof() {
   local node
   for node in $(nodes); do
     [ "$(sent_outside "$node")" = 0 ] || echo "$node sent $(sent_outside "$node") packets to the outside"
-    [ -z "$(on "$node" sh -c 'ls /var/cache/apt/archives/*.deb 2>/dev/null')" ] || echo "apt downloaded packages to $node"
-    [ -z "$(on "$node" sh -c 'grep -h . /etc/apt/sources.list /etc/apt/sources.list.d/* 2>/dev/null')" ] || echo "$node has package sources"
-    ! on "$node" journalctl --unit containerd | grep -F 'PullImage' | grep -F ":$TO" || echo "$node pulled images"
+    lacks . on "$node" find /var/cache/apt -name '*.deb' || echo "apt downloaded packages to $node"
+    lacks . on "$node" find /etc/apt -path '*/sources.list*' -type f -exec cat {} + || echo "$node has package sources"
+    lacks "PullImage.*:$TO" on "$node" journalctl --unit containerd || echo "$node pulled images"
     on "$node" sh -c "cd $OFFLINE && sha256sum --quiet --check SHA256SUMS" || echo "the folder of $node has changed"
   done
 }

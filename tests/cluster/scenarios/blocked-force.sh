@@ -31,7 +31,7 @@ proof() {
     echo "w1 was not upgraded, or w2 was not skipped: see $LOGS/status-halted.json"
   [ "$(cat "$LOGS/w2-halted")" = "$FROM" ] || echo "w2 was not rolled back: $(cat "$LOGS/w2-halted")"
   [ "$(cat "$LOGS/pod-w2")" = "$(cat "$LOGS/pod-w2-halted")" ] || echo "the pod of w2 was moved although its budget allows no disruption"
-  [ "$(pod w1)" != "$(cat "$LOGS/pod-w1")" ] || echo "the pod of w1 was never deleted"
+  lacks "$(cat "$LOGS/pod-w1")" pod w1 || echo "the pod of w1 was never deleted"
   # w1 has one lease, for its upgrade. w2 has three: for the attempt in which it was skipped, for
   # its rollback, and for its upgrade.
   [ "$(leases_of w1) $(leases_of w2)" = "1 3" ] || echo "the workers had $(leases_of w1) and $(leases_of w2) leases"

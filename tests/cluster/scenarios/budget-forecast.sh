@@ -34,8 +34,7 @@ END
       and .[0].budgets == [{namespace: "default", name: "last", rule: "minAvailable: 1",
                             disruptions_allowed: 0, current_healthy: 1, desired_healthy: 1}]' "$LOGS/forecast.json" > /dev/null ||
     die "the plan does not forecast exactly this budget: see $LOGS/forecast.json"
-  [ -z "$(kubectl_ get nodes -o 'jsonpath={.items[?(@.spec.unschedulable==true)].metadata.name}')" ] ||
-    die "the plan cordoned a node"
+  check_schedulable || die "the plan cordoned a node"
 }
 
 fault() {

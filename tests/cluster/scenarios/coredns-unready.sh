@@ -6,7 +6,7 @@ no_place() { kubectl_ taint nodes --all --overwrite broken=yes:NoSchedule; }
 place_again() { kubectl_ taint nodes --all broken-; }
 dns_gone() { kubectl_ --namespace kube-system delete pods --selector k8s-app=kube-dns --wait=false; }
 dns_ready() { kubectl_ --namespace kube-system rollout status deployment coredns --timeout=120s; }
-dns_unready() { [ -z "$(kubectl_ --namespace kube-system get deployment coredns -o 'jsonpath={.status.readyReplicas}')" ]; }
+dns_unready() { lacks . kubectl_ --namespace kube-system get deployment coredns -o 'jsonpath={.status.readyReplicas}'; }
 
 before() {
   no_place

@@ -29,7 +29,7 @@ before() {
 }
 
 begun() {
-  wanted autumn "$TO" | kubectl_ apply -f - || return
+  wanted autumn "$TO" | kubectl_ apply -f -
   # kubectl gets no answer while the only API server is upgraded, so `within` repeats the command.
   within 900 "upgradeplan autumn to have succeeded" kubectl_ wait --for=condition=Succeeded --timeout=60s upgradeplan/autumn
   kubectl_ get upgradeplans -o wide

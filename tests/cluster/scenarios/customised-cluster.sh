@@ -35,6 +35,7 @@ before() {
   counter_start
   within 180 "every edit to take effect" all_hold
   logged cluster-ready cluster_ready
+  within 180 "the gates to open" planned
   planned -o json > "$LOGS/customised.json"
   [ "$(jq --raw-output '[.edits[] | "\(.setting) \(.fate)"] | sort | join(", ")' "$LOGS/customised.json")" = "$EDITS" ] ||
     die "the plan does not say that every edit is kept: see $LOGS/customised.json"
@@ -103,7 +104,7 @@ proof() {
   diff <(echo "$HOLDING") <(settings) || echo "an edit is lost"
   state > "$LOGS/state-after.txt"
   state_differs "$LOGS/state-before.txt" "$LOGS/state-after.txt" "$written"
-  on w1 sh -c 'systemctl is-active --quiet count || echo "the program that writes to /data has ended"; cat /data/queue/overwritten 2> /dev/null'
+  on w1 sh -c 'systemctl is-active --quiet count || echo "the program that writes to /data has ended"; find /data/queue -name overwritten -exec cat {} +'
   on cp1 sh -c 'cd /etc/kubernetes/tmp/liftlock-*/ && grep -q "cache 60" configmaps/coredns.yaml && grep -q 300Mi workloads/coredns.json' ||
     echo "the backup does not contain the edited objects"
 }

@@ -9,6 +9,6 @@ before() {
 
 proof() {
   on cp1 grep -q -- --leader-elect=true /etc/kubernetes/manifests/kube-scheduler.yaml || echo "kubeadm did not write the flag again"
-  ! on cp1 sh -c 'grep -q -- --leader-elect=true /etc/kubernetes/tmp/liftlock-*/files/etc/kubernetes/manifests/kube-scheduler.yaml' ||
+  lacks --leader-elect=true on cp1 sh -c 'cat /etc/kubernetes/tmp/liftlock-*/files/etc/kubernetes/manifests/kube-scheduler.yaml' ||
     echo "the edited manifest is not in the backup"
 }

@@ -30,6 +30,6 @@ after() {
 
 proof() {
   kubectl_ get configmap kept > /dev/null || echo "the ConfigMap from before the snapshot is missing"
-  ! kubectl_ get configmap lost > /dev/null 2>&1 || echo "the ConfigMap from after the snapshot exists, so the snapshot was not restored"
+  is_gone configmap lost || echo "the ConfigMap from after the snapshot exists, so the snapshot was not restored"
   (refused nothing-to-do) || echo "a plan to $TO finds something to do"
 }

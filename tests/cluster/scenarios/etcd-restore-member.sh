@@ -18,7 +18,7 @@ before() {
   cluster_ready
   # Checks that the new etcd member receives data from the other members.
   kubectl_ create configmap replaced --from-literal=member=cp3
-  within 60 "the new ConfigMap in the etcd of cp3" etcdctl_ cp3 get --consistency=s /registry/configmaps/default/replaced --keys-only
+  within 60 "the new ConfigMap in the etcd of cp3" etcd_has cp3 /registry/configmaps/default/replaced
 }
 
 proof() { kubectl_ get configmap replaced > /dev/null || echo "the ConfigMap from before the upgrade is missing"; }

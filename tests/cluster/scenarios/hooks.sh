@@ -47,7 +47,7 @@ begun() { liftlock apply -f /srv/plan.yaml --yes; }
 
 fault() {
   within 120 "status to show which hook blocks the plan" held_by_gate
-  ! liftlock history -o json | jq --exit-status 'any(.[]; .kind == "lease-granted")' > /dev/null || die "a lease was granted although a hook fails"
+  liftlock history -o json | holds 'all(.[]; .kind != "lease-granted")' || die "a lease was granted although a hook fails"
   on coordinator touch /srv/hooks/go
 }
 

@@ -69,5 +69,5 @@ proof() {
     happened step-remarked "$node" rehearsal passed kubelet || echo "$node has not rehearsed"
   done
   happened step-remarked cp1 "$(sandbox_image "$TO")" || echo "kubeadm has not missed its sandbox image"
-  ! grep -l s3cret "$LOGS"/{history.json,coordinator.log,agent-*.log} || echo "the registry's password was logged"
+  lacks s3cret cat "$LOGS"/{history.json,coordinator.log,agent-*.log} || echo "the registry's password was logged"
 }

@@ -7,7 +7,7 @@ WORK=(--runtime 2 --system-updates --reboot always --renew-certificates)
 
 before() {
   local node
-  for node in $(nodes); do maintainable "$node" && runs_containerd "$node" 1 || return; done
+  for node in $(nodes); do maintainable "$node"; runs_containerd "$node" 1; done
   on w1 apt-mark hold containerd
   # The updates must leave Kubernetes alone even without a hold.
   on w1 apt-mark unhold kubeadm kubelet kubectl
@@ -18,7 +18,9 @@ shown() { liftlock maintain "${WORK[@]}" --dry-run --commands; }
 begun() { with_consent maintain "${WORK[@]}"; }
 
 after() {
-  on w1 apt-mark showhold > "$LOGS/held.txt" && on w1 apt-mark unhold containerd && on w1 apt-mark hold kubeadm kubelet kubectl
+  on w1 apt-mark showhold > "$LOGS/held.txt"
+  on w1 apt-mark unhold containerd
+  on w1 apt-mark hold kubeadm kubelet kubectl
 }
 
 proof() {

@@ -90,12 +90,11 @@ figures() {
     '{taint: $taint, pods: 12, moves: $moves, moves_per_pod: ($moves / 12 * 100 | round / 100), least_moves: (12 + $first), drain_s: $drains}'
 }
 
-marked() { kubectl_ get nodes -o 'jsonpath={.items[*].spec.taints[*].key}' | grep -F liftlock.dev/not-raised; }
-
 proof() {
   local moves
-  ! marked > /dev/null || echo "a node still has Liftlock's taint"
+  lacks liftlock.dev/not-raised kubectl_ get nodes -o 'jsonpath={.items[*].spec.taints[*].key}' || echo "a node still has Liftlock's taint"
   moves=$(moves)
+  ((moves > 0)) || echo "the events show no move of a pod"
   # The pods of the first worker move twice, because no upgraded worker exists yet when that worker
   # is drained.
   [ "$TAINT" = no ] || ((moves <= 12 + $(cat "$LOGS/of-first"))) || echo "pods were moved $moves times, but $((12 + $(cat "$LOGS/of-first"))) times are enough"

@@ -44,7 +44,7 @@ END
 
 generation() { kubectl_ get deployment app -o 'jsonpath={.metadata.generation}'; }
 lock() { kubectl_ get daemonset kured -o json | jq --raw-output --arg lock "$LOCK" '.metadata.annotations[$lock] // ""'; }
-is_unlocked() { [ -z "$(lock)" ]; }
+is_unlocked() { lacks . lock; }
 excluded() { kubectl_ get nodes --selector node.kubernetes.io/exclude-from-external-load-balancers=liftlock -o name; }
 has_its_old_pod() {
   kubectl_ get pods --selector app=app -o json |
@@ -71,5 +71,5 @@ after() {
 
 proof() {
   [ "$(generation)" = "$(cat "$LOGS/generation")" ] || echo "the Deployment was changed"
-  [ -z "$(excluded)" ] || echo "a node is still out of the load balancers"
+  lacks . excluded || echo "a node is still out of the load balancers"
 }

@@ -59,5 +59,5 @@ proof() {
   on cp1 grep -q s3cret "$SCHEDULER" || echo "the header of the probe is lost"
   on cp1 grep -q -- --kube-api-burst=77 "$SCHEDULER" || echo "the value of a flag is lost"
   grep -q X-Auth "$LOGS/odd.json" || echo "the plan does not list the header of the probe"
-  ! grep -l s3cret "$LOGS"/{odd.json,history.json,coordinator.log} || echo "the token of the probe has left the node"
+  lacks s3cret cat "$LOGS"/{odd.json,history.json,coordinator.log} || echo "the token of the probe has left the node"
 }

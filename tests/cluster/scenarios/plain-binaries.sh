@@ -18,7 +18,7 @@ check_packages() { # VERSION: the programs are those of the version, and no pack
       on "$node" cat "/usr/bin/$name" | cmp --quiet - "$(programs "$1")/$name" || wrong "$node: /usr/bin/$name is not that of $1"
       [ "$(on "$node" stat --format '%U:%G %a' "/usr/bin/$name")" = "root:root 755" ] || wrong "$node: /usr/bin/$name has a wrong owner or mode"
     done
-    ! on "$node" dpkg-query --show kubeadm kubelet kubectl 2>/dev/null || wrong "$node: dpkg knows the packages"
+    ! on "$node" dpkg-query --show 'kube*' 2>/dev/null || wrong "$node: dpkg knows the packages"
   done
   ((faults == 0))
 }

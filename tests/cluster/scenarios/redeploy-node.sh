@@ -57,7 +57,7 @@ proof() {
   for node in $(nodes); do
     on "$node" test -e /etc/next-system -a ! -e /etc/old-system || echo "$node still has its old system"
     diff "$LOGS/identity-$node.txt" <(identity "$node") || echo "the identity or files of $node have changed"
-    imported_first "$node" || true
+    imported_first "$node"
     [ -n "$(on "$node" journalctl --quiet --unit liftlock-agent)" ] || echo "journalctl does not show the agent's journal on $node"
     [ "$(leases_of "$node")" = 1 ] || echo "$node had more than one lease"
     [ "$(lease_resumed "$node")" -ge 1 ] || echo "the lease of $node was not resumed"
@@ -68,4 +68,4 @@ proof() {
     echo "the plan did not show the command"
 }
 
-stores_nothing() { [ -z "$(on "$1" ls -A "$PERSISTENT/liftlock")" ]; }
+stores_nothing() { lacks . on "$1" ls -A "$PERSISTENT/liftlock"; }

@@ -115,11 +115,11 @@ killed() {
   # shellcheck disable=SC2016
   within 10 "a request to the stopped server" on cp1 sh -c 'cat /proc/$0/net/tcp* | grep -q ":192B 01 "' "$pid"
   pid=$(on cp1 systemctl show --property MainPID --value liftlock-rehearsal)
-  ! on cp1 grep eth0 "/proc/$pid/net/dev" || die "the sandbox has the node's network"
+  lacks eth0 on cp1 cat "/proc/$pid/net/dev" || die "the sandbox has the node's network"
   ! on cp1 touch "/proc/$pid/root/var/lib/etcd/x" || die "the sandbox can write to etcd's folder"
   on cp1 systemctl kill --signal KILL liftlock-agent
   within 10 "the end of the sandbox" sandbox_has_ended
-  ! on cp1 sh -c 'systemctl list-units --all; ctr --namespace k8s.io snapshots list; ls /tmp; cat /proc/mounts' | grep -E 'liftlock-rehearsal|process-0' ||
+  lacks 'liftlock-rehearsal|process-0' on cp1 sh -ec 'systemctl list-units --all; ctr --namespace k8s.io snapshots list; ls /tmp; cat /proc/mounts' ||
     die "the sandbox has left something behind"
   wait
   within 60 "the agents" agents_connected

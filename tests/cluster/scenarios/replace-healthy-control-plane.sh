@@ -30,7 +30,7 @@ proof() {
   has_no_node cp2 || echo "the Node of cp2 is still there"
   on cp2 test ! -e /etc/kubernetes/kubelet.conf || echo "cp2 was not reset"
   on cp2 test ! -e /var/lib/etcd/member || echo "cp2 keeps etcd's data"
-  ! etcdctl_ cp1 member list | grep -q "${PREFIX}cp2, " || echo "etcd still has the member of cp2"
+  lacks "${PREFIX}cp2, " etcdctl_ cp1 member list || echo "etcd still has the member of cp2"
   api_server_is_ready cp4 || echo "the API server of cp4 is not ready"
   jq --exit-status --arg old "${PREFIX}cp2" --arg new "${PREFIX}cp4" 'map(select(.kind == "lease-granted" or .kind == "lease-ended")
     | select(.node == $old or .node == $new) | [.kind, .node]) | . == [["lease-granted", $new], ["lease-ended", $new], ["lease-granted", $old], ["lease-ended", $old]]' \

@@ -10,7 +10,7 @@ configured() {
 
 before() {
   local node
-  for node in $(nodes); do maintainable "$node" || return; done
+  for node in $(nodes); do maintainable "$node"; done
   on cp1 touch /run/reboot-required
   on w1 cp "$CONFIG" "$CONFIG.first"
   # containerd 2 has no such shim, but says that it is ready.
@@ -23,17 +23,18 @@ went_back() {
   liftlock status -o json | holds 'any(.nodes[].failure | strings; test("runs again.*" + $cause))' --arg cause "$1" ||
     die "the runtime has not gone back because of: $1"
   runs_containerd w1 1 || die "the old runtime does not run"
-  unmanaged_pod w1 && kubectl_ delete pod debug --grace-period 1
+  unmanaged_pod w1
+  kubectl_ delete pod debug --grace-period 1
 }
 
 after() {
-  went_back 'cannot start a pod' || return
+  went_back 'cannot start a pod'
   # containerd 1.6 ignores this section, and containerd 2 runs without CRI because of it.
   configured '[plugins."io.containerd.cri.v1.images"]
     snapshotter = "aufs"'
   liftlock retry "$(named w1)"
   ! liftlock status --watch || die "the second configuration has worked"
-  went_back 'is not ready' || return
+  went_back 'is not ready'
   configured ''
   liftlock retry "$(named w1)"
   liftlock status --watch
@@ -43,5 +44,5 @@ proof() {
   local node
   for node in $(nodes); do runs_containerd "$node" 2 > /dev/null || echo "$node does not run containerd 2"; done
   has_rebooted cp1 || echo "cp1 has not rebooted"
-  ! has_rebooted w1 || echo "w1 has rebooted without need"
+  [ "$(node_info w1 bootID)" = "$(< /proc/sys/kernel/random/boot_id)" ] || echo "w1 has rebooted without need"
 }

@@ -21,6 +21,6 @@ proof() {
   on w1 test ! -e /etc/kubernetes/kubelet.conf || echo "w1 was not reset"
   [ "$(leases_of cp1) $(leases_of w1) $(leases_of w2)" = "3 2 1" ] || echo "the nodes did not have one lease for each part of the plan"
   [ $(($(time_of 1 lease-granted w1) - $(time_of 0 lease-ended w1))) -ge 30 ] || echo "w1 left before the end of the soak time"
-  ! kubectl_ get nodes -o json | grep --quiet liftlock.dev/not-raised || echo "a node still has Liftlock's taint"
+  lacks liftlock.dev/not-raised kubectl_ get nodes -o json || echo "a node still has Liftlock's taint"
   keeps_secrets
 }

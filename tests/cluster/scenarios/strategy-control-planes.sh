@@ -16,7 +16,7 @@ after() { echo cp2 > "$STATE/gone"; }
 proof() {
   has_no_node cp2 || echo "the Node of cp2 is still there"
   on cp2 test ! -e /etc/kubernetes/kubelet.conf || echo "cp2 was not reset"
-  ! etcdctl_ cp1 member list | grep -q "${PREFIX}cp2, " || echo "etcd still has the member of cp2"
+  lacks "${PREFIX}cp2, " etcdctl_ cp1 member list || echo "etcd still has the member of cp2"
   api_server_is_ready cp4 || echo "the API server of cp4 is not ready"
   # cp1 has two leases: one for its upgrade, and one to remove cp2 from the cluster. cp2 has two as
   # well: one for its upgrade, and one to leave.

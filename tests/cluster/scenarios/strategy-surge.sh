@@ -17,10 +17,10 @@ after() { echo w2 > "$STATE/gone"; }
 proof() {
   has_no_node w2 || echo "the Node of w2 is still there"
   on w2 test ! -e /etc/kubernetes/kubelet.conf || echo "w2 was not reset"
-  [ "$(on w2 systemctl is-active kubelet)" != active ] || echo "the kubelet of w2 runs"
+  lacks '=active' on w2 systemctl show --property ActiveState kubelet || echo "the kubelet of w2 runs"
   # cp1 has three leases: one for its upgrade, and one for each worker that it removes from the
   # cluster. w1 has two: one to leave and one to join again.
   [ "$(leases_of cp1) $(leases_of w1) $(leases_of w2) $(leases_of w3)" = "3 2 1 1" ] || echo "the nodes did not have one lease for each part of the plan"
-  ! kubectl_ get nodes -o json | grep --quiet liftlock.dev/not-raised || echo "a node still has Liftlock's taint"
+  lacks liftlock.dev/not-raised kubectl_ get nodes -o json || echo "a node still has Liftlock's taint"
   keeps_secrets
 }

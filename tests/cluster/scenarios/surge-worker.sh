@@ -15,10 +15,10 @@ after() { echo w1 > "$STATE/gone"; }
 proof() {
   has_no_node w1 || echo "the Node of w1 is still there"
   on w1 test ! -e /etc/kubernetes/kubelet.conf || echo "w1 was not reset"
-  [ "$(on w1 systemctl is-active kubelet)" != active ] || echo "the kubelet of w1 runs"
+  lacks '=active' on w1 systemctl show --property ActiveState kubelet || echo "the kubelet of w1 runs"
   # Pod sandboxes are ignored here. kubeadm needs a real crictl to stop them, and these nodes have
   # only a stand-in.
-  ! containers w1 | grep --invert-match /pause: | grep --quiet . || echo "containers of the cluster run on w1"
+  containers w1 | awk 'NF && !/\/pause:/ { print "a container still runs on w1: " $0 }'
   [ "$(leases_of w1) $(leases_of w2) $(leases_of cp1)" = "1 1 1" ] || echo "a node had more than one lease"
   keeps_secrets
 }

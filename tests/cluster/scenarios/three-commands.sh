@@ -1,42 +1,7 @@
 # shellcheck shell=bash disable=SC2034
+. "$HERE/lib/over-ssh.sh"
 ABOUT="the nodes have only sshd: check, install and apply, as in the README; also an install that is killed, a node that is away, and uninstall"
 CONTROL_PLANES=3 WORKERS=2 SIGNED=yes SLOW_APPS=yes MUST_ANSWER=(pair single)
-
-# The operator works in the folder with the packages. Nothing adds --sign to her commands.
-alice() { as_alice env --chdir /srv/liftlock "$@"; }
-liftlock() { alice liftlock "$@"; }
-install_() { liftlock install --ssh ubuntu "$@"; }
-KEY=/home/alice/.ssh/id_rsa
-
-# shellcheck disable=SC2016 # the shell on the node expands this
-sshd_start() {
-  on "$1" useradd --create-home --password '*' ubuntu
-  on "$1" install -d -o ubuntu /home/ubuntu/.ssh
-  on operator cat "$KEY.pub" | on "$1" tee /home/ubuntu/.ssh/authorized_keys
-  echo 'ubuntu ALL=(ALL) NOPASSWD: ALL' | on "$1" tee /etc/sudoers.d/ubuntu
-  on "$1" sh -c 'rm /etc/ssh/ssh_host_*; ssh-keygen -A; systemctl start ssh'
-  echo "$(named "$1"),$(node_address "$1") $(on "$1" cat /etc/ssh/ssh_host_ed25519_key.pub)" | as_alice tee --append /home/alice/.ssh/known_hosts
-}
-
-operator_start() {
-  machine operator
-  on operator mkdir /srv/liftlock
-  docker cp "$(artifact COORDINATOR_DEB 'target/debian/liftlock_*_amd64.deb')" "${PREFIX}operator:/srv/liftlock/"
-  docker cp "$(artifact AGENT_DEB 'target/debian/liftlock-agent_*_amd64.deb')" "${PREFIX}operator:/srv/liftlock/"
-  on operator sh -c 'apt-get install --yes /srv/liftlock/liftlock_*.deb'
-  on operator useradd --create-home alice
-  as_alice mkdir /home/alice/.ssh /home/alice/.kube
-  as_alice ssh-keygen -q -t rsa -N '' -f "$KEY"
-  as_alice ssh-keygen -q -t ecdsa -N '' -f /home/alice/bob
-  on cp1 cat /etc/kubernetes/admin.conf | as_alice tee /home/alice/.kube/config > /dev/null
-  printf 'Host %s\n  HostName %s\n  ProxyJump ubuntu@%s\n' "$(named w1)" "$(node_address w1)" "$(node_address cp2)" | as_alice tee /home/alice/.ssh/config
-}
-
-liftlock_start() {
-  logged operator-start operator_start
-  # shellcheck disable=SC2046 # one word a node
-  together sshd_start $(nodes)
-}
 
 # ends_with STATUS TEXT COMMAND...: dies unless the command has this exit status, and prints this text
 ends_with() {
@@ -93,16 +58,15 @@ proof() {
   local node
   (($(cat "$STATE/install-s") <= 60)) || echo "install took $(cat "$STATE/install-s") s"
   holds 'any(.[]; .kind == "plan-signed" and .operator == "alice")' < "$LOGS/history.json" || echo "alice has not signed the plan"
-  on cp1 journalctl --no-pager --unit liftlock > "$LOGS/coordinator.log"
   liftlock uninstall --ssh ubuntu --yes >&2 || echo "uninstall has failed"
   for node in $(nodes); do
-    ! on "$node" test -e /usr/bin/liftlock-agent -o -e /var/cache/liftlock-install || echo "$node still has an agent or its package"
+    on "$node" test ! -e /usr/bin/liftlock-agent -a ! -e /var/cache/liftlock-install || echo "$node still has an agent or its package"
     # sudo logs every command line.
     on "$node" journalctl --no-pager --all --identifier sudo > "$LOGS/sudo-$node.log"
     grep --quiet "enrol $(named "$node")" "$LOGS/sudo-$node.log" || echo "sudo has not logged the enrolment of $node"
     ! grep --quiet 'liftlock1\.' "$LOGS/sudo-$node.log" || echo "a command line on $node had a token"
   done
-  check_backups || true
+  check_backups
 }
 
 figures() { echo "{\"install_s\": $(cat "$STATE/install-s")}"; }

@@ -10,7 +10,7 @@ after() {
 mkdir -p /etc/systemd/system/kubelet.service.d
 printf '%s\n' '[Service]' 'ExecStartPre=/bin/sh -c "! kubelet --version | grep $TO"' > /etc/systemd/system/kubelet.service.d/breaks.conf
 systemctl daemon-reload
-! systemctl restart kubelet
+systemctl restart --no-block kubelet
 NODE
   kubectl_ wait node "$(named w2)" --for condition=Ready=Unknown --timeout=120s || die "w2 is still Ready"
   # These gates see the pods that w2 has lost.
