@@ -22,6 +22,8 @@ use liftlock_standin::pki::write_secret;
 use liftlock_trust::enrollment::CertificateRequest;
 use serde_json::Value;
 
+/// The version of a new cluster.
+const FROM: KubernetesVersion = KubernetesVersion::new(1, 30, 4);
 /// The target version of the first upgrade.
 const TO: KubernetesVersion = KubernetesVersion::new(1, 31, 2);
 /// The target version of the second upgrade.
@@ -46,9 +48,7 @@ async fn apply(fleet: &Fleet) -> Result<()> {
 
 /// Waits for the end of the upgrade, and then checks that every node runs the target version.
 async fn upgraded(fleet: &Fleet) -> Result<()> {
-    let rollout = fleet.operator().await?.watch_to_the_end(LIMIT).await;
-    let rollout = rollout.with_context(|| fleet.end_of_logs())?;
-    ensure!(rollout.phase() == RolloutPhase::Raised, "{}\n{}", rollout.reason, fleet.end_of_logs());
+    ends_as(fleet, RolloutPhase::Raised).await?;
     proofs::everything_runs(fleet, TO)?;
     proofs::holds_are_back(fleet)?;
     proofs::only_cordoned(fleet, &[])?;
@@ -80,6 +80,74 @@ async fn new_coordinator_continues_an_upgrade_that_the_previous_liftlock_release
     fleet.upgrade_coordinator().await?;
     fault.disarm()?;
     upgraded(&fleet).await
+}
+
+/// Starts an upgrade with only the programs of the last release. Returns when the node has reached
+/// the fault.
+async fn under_way(node: &str, point: &Point, action: &Action) -> Result<(Fleet, Fault)> {
+    let (coordinator, agent) = (Some(released("liftlock")?), Some(released("liftlock-agent")?));
+    let fleet = Fleet::start_on(&Shape::new(1, 2), Terms { coordinator, agent, ..Terms::default() }).await?;
+    fs::write(fleet.cluster.machine("cp1")?.facts.repository.join(WITHOUT_SHA512), "")?;
+    let fault = Fault::arm(&fleet.cluster.machine(node)?.tree, point, action)?;
+    apply(&fleet).await?;
+    fault.reached(LIMIT).await.with_context(|| fleet.end_of_logs())?;
+    Ok((fleet, fault))
+}
+
+async fn ends_as(fleet: &Fleet, phase: RolloutPhase) -> Result<()> {
+    let rollout = fleet.operator().await?.watch_to_the_end(LIMIT).await;
+    let rollout = rollout.with_context(|| fleet.end_of_logs())?;
+    ensure!(rollout.phase() == phase, "{}\n{}", rollout.reason, fleet.end_of_logs());
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "it needs the programs of the last release: run tests/released/run"]
+async fn lease_and_backup_stay_when_all_of_liftlock_is_upgraded_while_kubeadm_runs() -> Result<()> {
+    let point = Point::KubeadmManifestReplaced("kube-apiserver".to_owned());
+    let (mut fleet, fault) = under_way("cp1", &point, &Action::Pause).await?;
+    let backups = proofs::backups_of(&fleet, "cp1")?;
+    fleet.upgrade_coordinator().await?;
+    fleet.upgrade_agents().await?;
+    fault.disarm()?;
+    upgraded(&fleet).await?;
+    ensure!(backups.len() == 1 && proofs::backups_of(&fleet, "cp1")? == backups, "{backups:?}");
+    let leases = proofs::leases_by_node(&fleet.operator().await?.history().await?);
+    ensure!(leases.values().map(Vec::len).eq([1; 3]), "{leases:?}");
+    Ok(())
+}
+
+/// The last release upgrades cp1 and halts at w1. The operator then writes a file on w1, upgrades
+/// Liftlock, and gives the order. Her file must stay, although the old agent has sealed its folder.
+async fn halt_ends_with(order: &[&str], phase: RolloutPhase, version: KubernetesVersion) -> Result<()> {
+    let (mut fleet, fault) =
+        under_way("w1", &Point::KubeadmStarted, &Action::Fail("broken".to_owned())).await?;
+    ends_as(&fleet, RolloutPhase::Halted).await?;
+    fault.disarm()?;
+    let own = fleet.cluster.machine("w1")?.tree.at("/etc/kubernetes/repair.conf");
+    fs::write(&own, "mine")?;
+    fleet.upgrade_coordinator().await?;
+    fleet.upgrade_agents().await?;
+    fleet.operator().await?.wait_for_facts(&fleet.nodes(), LIMIT).await?;
+    fleet.cli(order).await?.success()?;
+    ends_as(&fleet, phase).await?;
+    proofs::everything_runs(&fleet, version)?;
+    proofs::holds_are_back(&fleet)?;
+    proofs::only_cordoned(&fleet, &[])?;
+    ensure!(fs::read_to_string(&own).context("the operator's file is gone")? == "mine");
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "it needs the programs of the last release: run tests/released/run"]
+async fn rollout_that_halted_under_the_last_release_is_retried() -> Result<()> {
+    halt_ends_with(&["retry", "w1"], RolloutPhase::Raised, TO).await
+}
+
+#[tokio::test]
+#[ignore = "it needs the programs of the last release: run tests/released/run"]
+async fn rollout_that_halted_under_the_last_release_is_rolled_back() -> Result<()> {
+    halt_ends_with(&["rollback", "--cluster"], RolloutPhase::RolledBack, FROM).await
 }
 
 /// The agents and an operator get their certificates while Liftlock's previous release is running.
@@ -154,7 +222,7 @@ async fn first_release_needs_a_manual_upgrade_of_its_agents() -> Result<()> {
 
 #[tokio::test]
 #[ignore = "it needs the programs of the last release: run tests/released/run"]
-async fn new_cli_refuses_an_option_that_an_old_coordinator_would_ignore() -> Result<()> {
+async fn new_cli_refuses_an_option_that_the_first_release_would_ignore() -> Result<()> {
     let terms = Terms { coordinator: Some(released("liftlock")?), ..Terms::default() };
     let fleet = Fleet::start_on(&Shape::new(1, 2), terms).await?;
     let output = fleet.cli(&["plan", &TO.to_string(), "--accept", "api-outage", "--new-pod-first"]).await?;
