@@ -16,6 +16,8 @@ use tokio::process::Command;
 use crate::cli::confirm::can_ask;
 use crate::cli::error::CliError;
 
+const NO_KEY: &str = "it is not an SSH key. Hint: To create a key, run `ssh-keygen -t ed25519`";
+
 /// An operator's key.
 pub(super) struct SigningKey {
     pub(super) file: PathBuf,
@@ -27,31 +29,51 @@ pub(super) struct SigningKey {
 }
 
 impl SigningKey {
-    /// Reads a file with an OpenSSH private or public key.
+    /// Reads a file with exactly one OpenSSH private or public key.
     pub(super) fn read(file: &Path) -> Result<Self, CliError> {
+        let [key] = Self::read_all(file)?.try_into().map_err(|keys: Vec<Self>| {
+            unusable(file, &format!("the file has {} keys. Hint: Give a file with only one key", keys.len()))
+        })?;
+        Ok(key)
+    }
+
+    /// Reads a file with one OpenSSH private key, or with a public key on each line. Fails unless
+    /// there is a key, and every line is a usable key, a comment or empty.
+    pub(super) fn read_all(file: &Path) -> Result<Vec<Self>, CliError> {
         if file.to_string_lossy().contains("PRIVATE KEY") {
             let why =
                 "you have given a private key itself. Hint: Write it to a file, and give the file's path";
             return Err(CliError::Usage(why.to_owned()));
         }
-        let unusable =
-            |why: &str| CliError::Usage(format!("cannot use the key {}. Cause: {why}", file.display()));
         let text = files::read(file)?.ok_or_else(|| CliError::NoFile(file.to_owned()))?;
-        let private = PrivateKey::from_openssh(text.trim()).ok();
-        let public = match &private {
-            Some(private) => private.public_key().clone(),
-            None if text.contains("PRIVATE KEY") => {
-                return Err(unusable(
-                    "the private key is not in OpenSSH's format. Hint: Give its .pub file instead. Hint: Or \
-                     convert the key with `ssh-keygen -p -f KEY`",
-                ));
-            }
-            None => PublicKey::from_openssh(text.trim()).map_err(|_| {
-                unusable("the file is not an SSH key. Hint: To create a key, run `ssh-keygen -t ed25519`")
-            })?,
+        Self::parse(file, &text).map_err(|why| unusable(file, &why))
+    }
+
+    fn parse(file: &Path, text: &str) -> Result<Vec<Self>, String> {
+        let key = |public, private| -> Result<Self, String> {
+            Ok(Self { file: file.to_owned(), fingerprint: fingerprint(&public)?, public, private })
         };
-        let fingerprint = fingerprint(&public).map_err(|why| unusable(&why))?;
-        Ok(Self { file: file.to_owned(), public, private, fingerprint })
+        if text.contains("PRIVATE KEY") {
+            // The parser would skip public keys before the private one.
+            if text.matches("-----BEGIN").count() > 1
+                || text.lines().any(|line| public_key(line.trim()).is_ok())
+            {
+                return Err("the file has a private key and further keys. Hint: Give the private key a file of its own".to_owned());
+            }
+            let private = PrivateKey::from_openssh(text.trim()).map_err(|_| {
+                "the private key is not in OpenSSH's format. Hint: Give its .pub file instead. Hint: Or \
+                 convert the key with `ssh-keygen -p -f KEY`"
+            })?;
+            return Ok(vec![key(private.public_key().clone(), Some(private))?]);
+        }
+        let mut keys = Vec::new();
+        for (number, line) in (1..).zip(text.lines().map(str::trim)) {
+            if !line.is_empty() && !line.starts_with('#') {
+                let read = public_key(line).and_then(|public| key(public, None));
+                keys.push(read.map_err(|why| format!("line {number} is invalid. Cause: {why}"))?);
+            }
+        }
+        if keys.is_empty() { Err(NO_KEY.to_owned()) } else { Ok(keys) }
     }
 
     /// Checks that [`Self::sign`] has a private key to use. Signs nothing, so a hardware token does
@@ -93,6 +115,18 @@ impl SigningKey {
     fn failed(&self, why: impl Display) -> CliError {
         CliError::Failed(format!("cannot sign with {}. Cause: {why}", self.file.display()))
     }
+}
+
+/// The parser would take a second key on the line for the comment of the first.
+fn public_key(line: &str) -> Result<PublicKey, String> {
+    if line.split_whitespace().filter(|word| word.starts_with("AAAA")).count() > 1 {
+        return Err("it has several keys. Hint: Put each key on its own line".to_owned());
+    }
+    PublicKey::from_openssh(line).map_err(|_| NO_KEY.to_owned())
+}
+
+fn unusable(file: &Path, why: &str) -> CliError {
+    CliError::Usage(format!("cannot use the key {}. Cause: {why}", file.display()))
 }
 
 /// Runs a program of OpenSSH, and returns its output. It asks for a passphrase on the terminal itself.

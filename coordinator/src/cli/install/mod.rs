@@ -52,10 +52,10 @@ pub struct InstallArgs {
     /// it by themselves, to sign and to log in.
     #[arg(long, value_name = "KEY")]
     sign: Option<PathBuf>,
-    /// Let the owner of this public SSH key sign plans too. Repeatable.
+    /// Let the owners of all public SSH keys in this file sign plans too. Repeatable.
     #[arg(long, value_name = "FILE")]
     add_key: Vec<PathBuf>,
-    /// Remove this signing key from the agents: a file, or a fingerprint (SHA256:…). Repeatable.
+    /// Remove signing keys from the agents: all in a file, or one by its fingerprint (SHA256:…). Repeatable.
     #[arg(long, value_name = "KEY")]
     remove_key: Vec<String>,
     /// The folder with Liftlock's .deb and .rpm files [default: the current folder, and its
@@ -144,21 +144,21 @@ pub(crate) async fn run(context: &CliContext, args: InstallArgs) -> Result<Exit,
 impl InstallArgs {
     fn keys(&self, own: Option<&SigningKey>) -> Result<Wanted, CliError> {
         let others: Vec<_> =
-            self.add_key.iter().map(|file| SigningKey::read(file)).collect::<Result<_, _>>()?;
-        let added: Vec<&SigningKey> = own.into_iter().chain(&others).collect();
-        let fingerprint = |key: &String| {
+            self.add_key.iter().map(|file| SigningKey::read_all(file)).collect::<Result<_, _>>()?;
+        let added: Vec<&SigningKey> = own.into_iter().chain(others.iter().flatten()).collect();
+        let mut removed = Vec::new();
+        for key in &self.remove_key {
             if key.starts_with("SHA256:") {
                 key.parse::<Fingerprint>().map_err(|_| {
                     CliError::Usage(format!(
                         "{key} is not a fingerprint. Hint: `ssh-keygen -l -f KEY` prints one"
                     ))
                 })?;
-                Ok(key.clone())
+                removed.push(key.clone());
             } else {
-                SigningKey::read(Path::new(key)).map(|key| key.fingerprint)
+                removed.extend(SigningKey::read_all(Path::new(key))?.into_iter().map(|key| key.fingerprint));
             }
-        };
-        let removed: Vec<String> = self.remove_key.iter().map(fingerprint).collect::<Result<_, _>>()?;
+        }
         if let Some(both) = added.iter().find(|key| removed.contains(&key.fingerprint)) {
             return Err(CliError::Usage(format!(
                 "the key {} cannot be both added and removed",

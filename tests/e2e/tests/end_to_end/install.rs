@@ -4,9 +4,9 @@ use std::fs;
 use std::net::TcpListener;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use liftlock_fleet::Fleet;
 use liftlock_fleet::binaries::Binaries;
 use liftlock_fleet::process::{self, Output, Process};
+use liftlock_fleet::{Fleet, keys};
 use liftlock_standin::cluster::Shape;
 use liftlock_testing::scratch;
 
@@ -174,4 +174,32 @@ async fn kubectl_plugin_runs_liftlock_and_offers_argument_completion() {
     usage.stderr.must_contain(&["Usage: kubectl liftlock token create"]);
     let completed = kubectl("kubectl_complete-liftlock", &["token", "cr"]).await.success().unwrap();
     assert_eq!(completed.stdout, "create\n:4\n");
+}
+
+#[tokio::test]
+async fn no_key_of_a_file_is_ignored() {
+    let fleet = Fleet::without_agents(&Shape::new(1, 0)).await.unwrap();
+    let [alice, bob] =
+        ["alice", "bob"].map(|name| keys::private_key(name).public_key().to_openssh().unwrap());
+    let (team, bobs) = (fleet.folder().join("team.pub"), fleet.key_of("bob").unwrap());
+    let (team, nowhere) = (team.as_str(), format!("--kubeconfig={}/none", fleet.folder()));
+    fs::write(team, format!("{alice} alice\r\n\n# Bob\n{bob}\n")).unwrap();
+    // Only the second key of the file makes these options contradict each other.
+    for (added, removed) in [(team, bobs.as_str()), (&bobs, team)] {
+        let refusal =
+            fails(&fleet, 2, &["install", &nowhere, "--add-key", added, "--remove-key", removed]).await;
+        refusal.must_contain(&["both added and removed"]);
+    }
+    fails(&fleet, 2, &["token", "create", "--operator", "bob", "--public-key", team])
+        .await
+        .must_contain(&["has 2 keys"]);
+    for (text, why) in [
+        (format!("{alice} alice{bob}"), "several keys"),
+        (format!("{alice} alice\nssh-ed25519 AAAA\n"), "line 2 is invalid"),
+        (format!("{alice}\n{}", read(Utf8Path::new(&bobs))), "further keys"),
+        ("# nobody\n".to_owned(), "not an SSH key"),
+    ] {
+        fs::write(team, text).unwrap();
+        fails(&fleet, 2, &["install", &nowhere, "--remove-key", team]).await.must_contain(&[why]);
+    }
 }
