@@ -23,6 +23,7 @@ use liftlock_proto::address::{CoordinatorUrl, listen_setting};
 use liftlock_proto::lists::optional_list;
 use liftlock_proto::name::{NameError, NodeName};
 use liftlock_proto::retention::{Age, Retention, Size};
+use liftlock_proto::secrets::toml_error;
 use liftlock_proto::text_file;
 use serde::Deserialize;
 
@@ -292,7 +293,7 @@ fn parse(path: &Utf8Path, bytes: &[u8]) -> Result<Settings, ConfigError> {
     let invalid =
         |error: &dyn Display| ConfigError(format!("the configuration {path} is invalid. Cause: {error}"));
     let text = text_file::decode(bytes).map_err(|error| invalid(&error))?;
-    toml::from_str(&text).map_err(|error| invalid(&error))
+    toml::from_str(&text).map_err(|error| invalid(&toml_error(error)))
 }
 
 #[cfg(test)]

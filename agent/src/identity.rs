@@ -319,9 +319,9 @@ fn io_error(doing: &str, path: &Utf8Path) -> impl FnOnce(io::Error) -> IdentityE
 /// Reads the certificate and checks that it belongs to the key.
 fn enrolled(identity: Identity, coordinator: CoordinatorUrl) -> Result<Enrolled, String> {
     let unread = |error: &dyn fmt::Display| format!("the certificate cannot be parsed. Cause: {error}");
-    let key = KeyPair::from_pem(&identity.key_pem).map_err(|error| {
-        format!("the private key is damaged or has an unsupported format. Cause: {error}")
-    })?;
+    // The parser's error can quote a line of the key.
+    let key = KeyPair::from_pem(&identity.key_pem)
+        .map_err(|_| "the private key is damaged or has an unsupported format")?;
     let der = CertificateDer::from_pem_slice(identity.certificate_pem.as_bytes())
         .map_err(|error| unread(&error))?;
     let (_, certificate) = X509Certificate::from_der(&der).map_err(|error| unread(&error))?;

@@ -5,6 +5,8 @@ use std::error::Error;
 use std::io;
 use std::iter::successors;
 
+use rustls::pki_types::pem;
+
 /// Returns the error and its causes, outermost first. An I/O or TLS error can wrap another error
 /// without returning it from `source`. The result includes such wrapped errors too.
 pub fn chain<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
@@ -31,7 +33,13 @@ pub fn find_cause<'a, T: Error + 'static>(error: &'a (dyn Error + 'static)) -> O
 pub fn causes(error: &(dyn Error + 'static)) -> String {
     let mut messages: Vec<String> = Vec::new();
     for error in chain(error) {
-        let text = error.to_string();
+        let text = match error.downcast_ref() {
+            // These errors quote a line. That is the whole key if it has lost its line breaks.
+            Some(pem::Error::IllegalSectionStart { .. } | pem::Error::MissingSectionEnd { .. }) => {
+                "a BEGIN or END line of the PEM text is damaged or missing".to_owned()
+            }
+            _ => error.to_string(),
+        };
         if !messages.iter().any(|earlier| earlier.contains(&text)) {
             messages.push(text);
         }
@@ -60,5 +68,16 @@ mod tests {
     #[test]
     fn chain_of_error_causes_is_printed_from_outermost_to_innermost_without_duplicates() {
         assert_eq!(causes(&wrapped()), "transport error: invalid peer certificate: Expired");
+    }
+
+    #[test]
+    fn key_without_line_breaks_is_not_quoted() {
+        use pem::PemObject as _;
+        for key in
+            ["-----BEGIN PRIVATE KEY----- c2Vj", "-----BEGIN PRIVATE KEY----- c2Vj -----END PRIVATE KEY-----"]
+        {
+            let error = rustls::pki_types::PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap_err();
+            assert_eq!(causes(&error), "a BEGIN or END line of the PEM text is damaged or missing");
+        }
     }
 }

@@ -5,6 +5,8 @@
 //! everything that follows the name of a secret setting, and everything that follows `--flag=`. In
 //! a URL, they keep only the host. They also mask the arguments and the output of commands that an
 //! operator has configured.
+//!
+//! Ordinary messages need [`toml_error`] and [`shown_url`], which leave out less.
 
 use serde_json::Value;
 
@@ -42,6 +44,40 @@ pub fn masked_config(file: &str, text: Option<&str>) -> String {
         Some(Ok(settings)) => format!("{:#}\n", cleaned("", settings)),
         // Leave out the parser's error message, because it could quote a secret from the file.
         Some(Err(_)) => format!("{file} is not valid TOML\n"),
+    }
+}
+
+/// Describes a TOML error in one line: its position, its reason and its setting. The parser's own
+/// text quotes the file's line and a string of the wrong type, and both can be secrets.
+pub fn toml_error(mut error: toml::de::Error) -> String {
+    let whole = error.to_string();
+    let position = whole.lines().next().filter(|line| line.starts_with(TOML_ERROR_PREFIX));
+    // Without the input, the text has the setting's name after the reason.
+    error.set_input(None);
+    let (plain, reason) = (error.to_string(), error.message());
+    let setting = plain.strip_prefix(reason).unwrap_or_default().trim();
+    let place = format!("{} {setting}", position.unwrap_or("TOML error"));
+    match reason.split_once(": string \"").zip(reason.rsplit_once("\", expected ")) {
+        Some(((what, _), (_, wanted))) => {
+            format!("{}: {what}: a string, expected {wanted}", place.trim_end())
+        }
+        None => format!("{}: {reason}", place.trim_end()),
+    }
+}
+
+/// A URL for a message, without its user, its password and its query. The URL may be invalid, for
+/// example because its password has a slash.
+pub fn shown_url(url: &str) -> String {
+    let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
+    let (open, query) = match rest.split_once('?') {
+        // The question mark can also be a part of the password.
+        Some((_, query)) if query.contains('@') => return format!("{scheme}://{MASK}"),
+        Some((open, _)) => (open, format!("?{MASK}")),
+        None => (rest, String::new()),
+    };
+    match open.rsplit_once('@') {
+        Some((_, place)) => format!("{scheme}://{MASK}@{place}{query}"),
+        None => format!("{scheme}://{open}{query}"),
     }
 }
 
@@ -435,6 +471,18 @@ mod tests {
         ) {
             let shown = masked(&format!("{before} {name}={value}"));
             prop_assert!(!shown.contains(value.as_str()), "{shown}");
+        }
+    }
+
+    #[test]
+    fn shown_url_has_no_password_and_no_query() {
+        for (url, shown) in [
+            ("https://a:1/b", "https://a:1/b"),
+            ("https://me:s/e@c@a/b?sig=c", "https://***@a/b?***"),
+            ("https://me:s?c@a/b", "https://***"),
+            ("/srv/a@b.toml", "/srv/a@b.toml"),
+        ] {
+            assert_eq!(shown_url(url), shown);
         }
     }
 }

@@ -11,8 +11,9 @@ use hyper_util::client::proxy::matcher::Matcher;
 use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
 use kube::{Client, Config};
 use liftlock_agent_linux::kube::RealKube;
+use liftlock_agent_linux::kube::failure::described;
 use liftlock_agent_linux::system::RealClock;
-use liftlock_proto::causes::causes;
+use liftlock_proto::secrets::shown_url;
 use liftlock_proto::v1::{AdmissionFacts, ClusterFacts, ManifestFacts, RequestedApi, WorkloadDescription};
 use liftlock_proto::version::KubernetesVersion;
 use serde_json::Value;
@@ -89,24 +90,18 @@ impl Cluster {
     /// `~/.kube/config`, or else the service account of the pod in which this process runs.
     pub async fn open(file: Option<&Path>, context: Option<&str>) -> Result<Self, OpenError> {
         let config = config(file, context).await.map_err(|error| OpenError::Kubeconfig(described(&error)))?;
-        let server = config.cluster_url.to_string().trim_end_matches('/').to_owned();
+        let server = shown_url(config.cluster_url.to_string().trim_end_matches('/'));
         let program = config.auth_info.exec.as_ref().and_then(|exec| exec.command.clone());
         let client = Client::try_from(config).map_err(|error| {
-            OpenError::Kubeconfig(match error {
-                // This error can quote a line of the key.
-                kube::Error::RustlsTls(_) => "a certificate or its key is invalid".to_owned(),
-                error => format!(
-                    "{error}{}",
-                    program.map(|name| format!(" (the login program is {name})")).unwrap_or_default()
-                ),
-            })
+            let note = program.map(|name| format!(". Note: The login program is {name}"));
+            OpenError::Kubeconfig(described(&error) + &note.unwrap_or_default())
         })?;
         let version = match client.apiserver_version().await {
             Ok(version) => version.git_version,
             Err(kube::Error::Api(status)) if status.code == 401 => {
                 return Err(OpenError::Unauthorized(server));
             }
-            Err(error) => return Err(OpenError::Unreachable { server, why: causes(&error) }),
+            Err(error) => return Err(OpenError::Unreachable { server, why: described(&error) }),
         };
         let kube = Arc::new(RealKube::of_operator(client, server.clone()));
         Ok(Self {
@@ -215,9 +210,4 @@ fn usual_kubeconfig() -> Result<Kubeconfig, KubeconfigError> {
     let mut files = env::split_paths(&listed).filter(|file| file.exists());
     let Some(first) = files.next() else { return Kubeconfig::read() };
     files.try_fold(Kubeconfig::read_from(first)?, |merged, file| merged.merge(Kubeconfig::read_from(file)?))
-}
-
-/// Only the first line of a parser's error is safe. The others quote the file, with its secrets.
-fn described(error: &KubeconfigError) -> String {
-    error.to_string().lines().next().unwrap_or_default().to_owned()
 }

@@ -14,6 +14,7 @@ use liftlock_core::plan::gates;
 use liftlock_core::plan::refusal::Refusal;
 use liftlock_identity::files::{self, FileError};
 use liftlock_proto::name::NodeName;
+use liftlock_proto::secrets::shown_url;
 use liftlock_proto::text_file;
 use liftlock_proto::v1;
 use liftlock_proto::version::KubernetesVersion;
@@ -48,7 +49,7 @@ impl fmt::Display for CatalogueSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::File(path) => write!(f, "{}", path.display()),
-            Self::Fetched(fetched) => write!(f, "{}", fetched.url),
+            Self::Fetched(fetched) => f.write_str(&shown_url(&fetched.url.to_string())),
         }
     }
 }

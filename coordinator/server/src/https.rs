@@ -144,7 +144,7 @@ fn authorities(file: &Path) -> Result<RootCertStore, HttpsError> {
 pub(crate) fn roots(pem: &[u8]) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(pem) {
-        let certificate = certificate.map_err(|error| error.to_string())?;
+        let certificate = certificate.map_err(|error| causes(&error))?;
         roots.add(certificate).map_err(|error| error.to_string())?;
     }
     Ok(roots)

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::Args;
 use liftlock_identity::files;
+use liftlock_proto::secrets::toml_error;
 use liftlock_proto::v1::ListNodesRequest;
 use liftlock_server::serve::{DEFAULT_CONFIG, Installed, host_name, parse_name};
 use nix::unistd::geteuid;
@@ -68,7 +69,7 @@ pub(crate) async fn run(args: InitArgs) -> Result<Exit, CliError> {
 /// confirmation. Returns whether the file was changed.
 async fn configure(config: &Path, args: &InitArgs) -> Result<bool, CliError> {
     let invalid = |error: toml::de::Error| {
-        CliError::Failed(format!("{} is not valid. Cause: {error}", config.display()))
+        CliError::Failed(format!("{} is not valid. Cause: {}", config.display(), toml_error(error)))
     };
     let folder = config.parent().unwrap_or(Path::new("/"));
     if files::metadata(folder)?.is_none() {

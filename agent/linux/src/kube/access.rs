@@ -10,11 +10,11 @@ use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::core::WatchEvent;
 use kube::{Client, Config, Error};
 use liftlock_agent_host::{HostError, HostResult};
-use liftlock_proto::causes::causes;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::sync::Mutex;
 
 use super::client::client;
+use super::failure::described;
 
 /// The time limit for one request. For a watch, the limit applies only until the answer begins.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -138,7 +138,7 @@ impl Access {
                 self.call(request, |client, request| async move { client.request_stream(request).await });
             let mut lines = pin!(answer.await?.lines());
             while let Some(next) = lines.next().await {
-                if !wants_more(&next.map_err(|error| Refusal::Other(causes(&error)))?)? {
+                if !wants_more(&next.map_err(|error| Refusal::Other(described(&error)))?)? {
                     break;
                 }
             }
@@ -196,7 +196,7 @@ impl Access {
             Refusal::Other(format!(
                 "{} is not a usable kubeconfig. Cause: {}",
                 self.kubeconfig,
-                causes(error)
+                described(error)
             ))
         };
         let kubeconfig = Kubeconfig::read_from(&self.kubeconfig).map_err(|error| unusable(&error))?;
@@ -257,7 +257,7 @@ impl From<Error> for Refusal {
     fn from(error: Error) -> Self {
         match error {
             Error::Api(status) => Self::Status(status),
-            error => Self::Other(causes(&error)),
+            error => Self::Other(described(&error)),
         }
     }
 }

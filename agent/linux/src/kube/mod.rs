@@ -37,6 +37,7 @@ mod collections;
 mod detached;
 mod evictable;
 mod eviction;
+pub mod failure;
 mod kubeadm_config;
 mod kured;
 mod marks;

@@ -3,6 +3,7 @@
 
 use http::Uri;
 use liftlock_proto::lists::list_setting;
+use liftlock_proto::secrets::shown_url;
 use serde::Deserialize;
 
 use super::hooks::origin;
@@ -36,8 +37,9 @@ impl HookUrls {
                 |uri: &Uri| matches!(uri.scheme_str(), Some("http" | "https")) && uri.query().is_none();
             parsed.filter(is_web).ok_or_else(|| {
                 format!(
-                    "{url:?} is not a valid URL prefix. Hint: Use an http or https URL without a query, \
-                     such as \"https://chat.example/hooks/\""
+                    "{:?} is not a valid URL prefix. Hint: Use an http or https URL without a query, \
+                     such as \"https://chat.example/hooks/\"",
+                    shown_url(url)
                 )
             })
         };

@@ -9,6 +9,7 @@ use http::uri::Scheme;
 use http::{Request, StatusCode, Uri};
 use liftlock_core::rollout::alerts::{Alert, AnswerError, firing};
 use liftlock_keeper::{Keeper, RECHECK_INTERVAL};
+use liftlock_proto::secrets::shown_url;
 use serde::Deserialize;
 
 use crate::blocking::blocking;
@@ -61,7 +62,7 @@ impl Prometheus {
         }
         let url = self
             .address()
-            .map_err(|why| format!("[alerts] url = \"{}\" is invalid. Cause: {why}", self.url))?;
+            .map_err(|why| format!("[alerts] url = \"{}\" is invalid. Cause: {why}", shown_url(&self.url)))?;
         if self.bearer_token_file.is_some() && url.scheme() != Some(&Scheme::HTTPS) {
             return Err(format!(
                 "[alerts] url = \"{}\" would send the token from `bearer-token-file` unencrypted. \

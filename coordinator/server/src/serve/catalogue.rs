@@ -7,6 +7,7 @@ use http::{Request, StatusCode};
 use liftlock_core::plan::catalogue::Checksum;
 use liftlock_identity::files::{self, FileError};
 use liftlock_keeper::{CatalogueSource, Fetched};
+use liftlock_proto::secrets::shown_url;
 use liftlock_proto::text_file::{self, NotText};
 
 use crate::https::{HttpsClient, HttpsError, client, exchange};
@@ -49,7 +50,7 @@ pub(super) async fn fetch_with_retries(source: Option<CatalogueSource>) {
         match obtain(&fetched).await {
             Ok(()) => return,
             Err(error) => {
-                tracing::warn!(url = %fetched.url, %error, "could not fetch the version catalogue; trying \
+                tracing::warn!(url = %shown_url(&fetched.url.to_string()), %error, "could not fetch the version catalogue; trying \
                      again in a minute");
             }
         }
@@ -78,7 +79,7 @@ async fn fetch(fetched: &Fetched, client: &HttpsClient) -> Result<(), FetchError
     }
     text_file::decode(answer.body())?;
     files::write_named(&fetched.copy, answer.body())?;
-    tracing::info!(url = %fetched.url, copy = %fetched.copy.display(), "fetched the catalogue");
+    tracing::info!(url = %shown_url(&fetched.url.to_string()), copy = %fetched.copy.display(), "fetched the catalogue");
     Ok(())
 }
 

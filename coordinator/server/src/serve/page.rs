@@ -18,6 +18,7 @@ use hyper_util::service::TowerToHyperService;
 use liftlock_identity::clock::SystemClock;
 use liftlock_identity::files;
 use liftlock_keeper::Keeper;
+use liftlock_proto::causes::causes;
 use liftlock_trust::pinned::certificate_sha256;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
@@ -177,8 +178,8 @@ fn text(path: &Path) -> Result<String, String> {
     text.ok_or_else(|| format!("{} does not exist", path.display()))
 }
 
-fn invalid(path: &Path, error: &dyn Error) -> String {
-    format!("{} is not valid. Cause: {error}", path.display())
+fn invalid(path: &Path, error: &(dyn Error + 'static)) -> String {
+    format!("{} is not valid. Cause: {}", path.display(), causes(error))
 }
 
 impl Page {

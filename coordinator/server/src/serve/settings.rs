@@ -13,6 +13,7 @@ use liftlock_keeper::{CatalogueSource, Fetched, LEASE_TTL_MS};
 use liftlock_proto::address::{DEFAULT_PORT, listen_address, listen_setting};
 use liftlock_proto::lists::list;
 use liftlock_proto::name::NodeName;
+use liftlock_proto::secrets::{shown_url, toml_error};
 use liftlock_store::etcd::EtcdUrl;
 use serde::{Deserialize, Deserializer};
 
@@ -323,7 +324,7 @@ fn read_config(named: Option<&Path>) -> Result<ConfigFile, ServeError> {
     let path = named.unwrap_or(Path::new(DEFAULT_CONFIG));
     let failed = |why: String| ServeError::Config { path: path.to_owned(), why };
     match files::read(path)? {
-        Some(text) => toml::from_str(&text).map_err(|error| failed(error.to_string())),
+        Some(text) => toml::from_str(&text).map_err(|error| failed(toml_error(error))),
         None if named.is_none() => Ok(ConfigFile::default()),
         None => Err(failed("the file does not exist".to_owned())),
     }
@@ -350,7 +351,7 @@ fn catalogue_source(
     let Some(named) = named else {
         return if sha256.is_some() { Err(ServeError::NoCatalogue) } else { Ok(None) };
     };
-    let refused = |why: &str| Err(ServeError::Catalogue { named: named.to_owned(), why: why.to_owned() });
+    let refused = |why: &str| Err(ServeError::Catalogue { named: shown_url(named), why: why.to_owned() });
     let is_path = !named.contains("://");
     match sha256 {
         None if is_path => Ok(Some(CatalogueSource::File(named.into()))),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use liftlock_identity::files;
 use liftlock_proto::address::CoordinatorUrl;
 use liftlock_proto::argv::{Argv, journalctl, systemctl_show_service};
+use liftlock_proto::secrets::toml_error;
 use liftlock_proto::v1::Check;
 use liftlock_server::serve::{DEFAULT_CONFIG, check_configuration};
 use liftlock_view::doctor::{CheckView, Component};
@@ -51,7 +52,7 @@ pub(super) async fn check() -> Vec<CheckView> {
     let coordinator = |_: &str| check_configuration().map_err(|error| error.to_string());
     let agent = |text: &str| match toml::from_str::<AgentSettings>(text) {
         Ok(_) => Ok(()),
-        Err(error) => Err(format!("{AGENT_CONFIG} is invalid. Cause: {error}")),
+        Err(error) => Err(format!("{AGENT_CONFIG} is invalid. Cause: {}", toml_error(error))),
     };
     checks.extend(check_file(DEFAULT_CONFIG, "liftlock", coordinator));
     checks.extend(check_file(AGENT_CONFIG, "liftlock-agent", agent));
@@ -64,21 +65,10 @@ fn check_file(path: &str, service: &str, read: impl Fn(&str) -> Result<(), Strin
     let text = files::read(Path::new(path)).ok().flatten()?;
     Some(match read(&text) {
         Ok(()) => Check::passed(path, format!("{path} is valid")),
-        Err(why) => Check::failed(
-            path,
-            in_one_line(&why),
-            format!("correct the file, then run `systemctl restart {service}`"),
-        ),
+        Err(why) => {
+            Check::failed(path, why, format!("correct the file, then run `systemctl restart {service}`"))
+        }
     })
-}
-
-/// Shortens a TOML error to one line. Leaves out the lines that the error quotes from the file.
-fn in_one_line(error: &str) -> String {
-    let is_quoted = |line: &&str| {
-        line.split_once('|')
-            .is_some_and(|(number, _)| number.trim().parse::<u32>().is_ok() || number.trim().is_empty())
-    };
-    error.lines().filter(|line| !is_quoted(line)).map(str::trim).collect::<Vec<_>>().join(": ")
 }
 
 /// The newest lines in the log of a service on this machine. `None` if there are none, or if this
@@ -105,10 +95,9 @@ mod tests {
 
     #[test]
     fn toml_error_is_shortened_to_one_line() {
-        let error = toml::from_str::<AgentSettings>("coordinator = 'http://a'\n").unwrap_err().to_string();
-        let line = in_one_line(&error);
+        let error = toml::from_str::<AgentSettings>("coordinator = 'http://a'\n").unwrap_err();
+        let line = toml_error(error);
         assert!(line.contains("Write it as https://HOST:PORT") && !line.contains('\n'), "{line}");
-        assert_eq!(in_one_line("line 1\n  |\n1 | pin = 5\n  | ^^^\nunknown field"), "line 1: unknown field");
     }
 
     #[test]

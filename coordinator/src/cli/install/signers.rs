@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use liftlock_proto::secrets::toml_error;
 use liftlock_proto::text_file;
 use serde::Deserialize;
 use ssh_key::{HashAlg, PublicKey};
@@ -54,7 +55,7 @@ fn fingerprint(key: &str) -> String {
 fn signing(text: &str) -> Result<Option<Signing>, String> {
     let file: Result<File, _> = toml::from_str(text);
     Ok(file
-        .map_err(|error| format!("/etc/liftlock/agent.toml is invalid. Cause: {}", error.message()))?
+        .map_err(|error| format!("/etc/liftlock/agent.toml is invalid. Cause: {}", toml_error(error)))?
         .signing)
 }
 

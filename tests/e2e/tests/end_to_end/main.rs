@@ -33,6 +33,7 @@ mod paths;
 mod plans;
 mod playground;
 mod protection;
+mod quoted_secrets;
 mod redeploy;
 mod replace;
 mod resource;

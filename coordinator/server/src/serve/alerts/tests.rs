@@ -48,9 +48,10 @@ fn invalid_prometheus_urls_are_refused() {
     };
     assert!(prometheus("http://127.0.0.1:9090").checked().is_ok());
     assert!(with_token("https://prometheus.example/prefix").is_ok());
-    for url in ["prometheus.example", "ftp://a", "https://a/?b", "", "https://"] {
+    for url in ["prometheus.example", "ftp://a", "", "https://"] {
         assert_fails(prometheus(url).checked(), &[&format!("[alerts] url = \"{url}\""), "Use a URL such as"]);
     }
+    assert_fails(prometheus("https://a/?b").checked(), &["\"https://a/?***\"", "must not have a query"]);
     let why = prometheus("https://me:secret@a/").checked().unwrap_err();
     assert!(why.contains("must not contain a user name") && !why.contains("secret"), "{why}");
     assert_fails(
