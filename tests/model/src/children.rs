@@ -288,7 +288,7 @@ pub(super) fn finish(world: &mut World, node: &str) {
 
 /// Returns the actions that a command performs, or its error message if it fails before the first
 /// action.
-fn script(world: &mut World, node: &str, argv: &Argv) -> Result<Vec<Op>, String> {
+pub(super) fn script(world: &mut World, node: &str, argv: &Argv) -> Result<Vec<Op>, String> {
     let argv: Vec<&str> = argv.iter().map(String::as_str).collect();
     match argv.as_slice() {
         ["kubeadm", arguments @ ..] => {
@@ -314,8 +314,6 @@ fn script(world: &mut World, node: &str, argv: &Argv) -> Result<Vec<Op>, String>
 #[async_trait]
 impl Commands for NodeTwin {
     async fn read(&self, argv: &Argv, _: Duration) -> HostResult<String> {
-        // `kubeadm upgrade diff` finds no differences, because this simulation has no edited
-        // manifests.
         if argv.iter().map(String::as_str).take(3).eq(["kubeadm", "upgrade", "diff"]) {
             let refused = |output| HostError::Command {
                 argv: argv.clone(),
@@ -323,8 +321,11 @@ impl Commands for NodeTwin {
                 output,
             };
             let state = self.world(|world| kubeadm::state(world, &self.name, &[]));
-            let found = state.and_then(|state| state.require_cri_socket());
-            return found.map(|()| String::new()).map_err(refused);
+            let found = state.and_then(|state| {
+                state.require_cri_socket()?;
+                state.diff(argv.get(3).map_or("", String::as_str))
+            });
+            return found.map_err(refused);
         }
         if *argv == liftlock_proto::argv::systemctl_show_unit_path() {
             return Ok(format!("UnitPath={}\n", crate::rules::manifest::UNIT_PATH));

@@ -47,7 +47,9 @@ pub(super) fn script(world: &World, node: &str, arguments: &[&str]) -> Result<Ve
             }
             Ok(actions)
         }
-        ["certs", "renew", "all"] => world.machine(node).map_or(Ok(Vec::new()), renew_certificates),
+        ["certs", "renew", "all"] => {
+            world.machine(node).map_or(Ok(Vec::new()), |machine| renew_certificates(machine, world.now()))
+        }
         _ if !world.api_is_up() => Err("couldn't create a Kubernetes client: connection refused".to_owned()),
         ["join", options @ ..] => join(world, node, options),
         _ => {
@@ -223,7 +225,7 @@ impl Machine {
                     _ => format!("/etc/kubernetes/{}.conf", component.trim_start_matches("kube-")),
                 };
                 let content = format!("issued by kubeadm {:?}", self.unpacked("kubeadm"));
-                self.write(path.as_str().into(), &content, now);
+                self.write(path.as_str().into(), &self.dated(&content, now), now);
             }
             Action::MoveManifest(from, to) => {
                 self.disk.rename(from, to);
@@ -244,7 +246,7 @@ impl Machine {
 }
 
 /// `kubeadm certs renew all`. It empties each file before it writes it.
-fn renew_certificates(machine: &Machine) -> Result<Vec<Action>, String> {
+fn renew_certificates(machine: &Machine, now: Duration) -> Result<Vec<Action>, String> {
     let mut actions = Vec::new();
     for (name, key) in [("apiserver.crt", "ca.key"), ("etcd/server.crt", "etcd/ca.key")] {
         let path = Utf8Path::new(PKI).join(name);
@@ -252,7 +254,10 @@ fn renew_certificates(machine: &Machine) -> Result<Vec<Action>, String> {
             return Err(format!("failed to load existing certificate {name}"));
         }
         if machine.disk.exists(format!("{PKI}/{key}").as_str().into()) {
-            actions.extend(["", RENEWED].map(|content| Action::WriteFile(path.clone(), content.to_owned())));
+            actions.extend(
+                [String::new(), machine.dated(RENEWED, now)]
+                    .map(|content| Action::WriteFile(path.clone(), content)),
+            );
         }
     }
     Ok(actions)

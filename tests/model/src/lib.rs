@@ -29,6 +29,7 @@ use liftlock_proto::version::KubernetesVersion;
 
 pub mod backups;
 pub mod bolt;
+mod by_hand;
 mod children;
 mod clock;
 mod cluster;

@@ -169,9 +169,14 @@ pub struct Machine {
     pub etcd_clients: Clients,
     /// How often the kubelet has replaced etcd or the API server while the server had clients.
     pub disturbances: u32,
+    /// Whether each new certificate ends with its time, so that [`Self::issued_at`] can tell them apart.
+    pub dates_certificates: bool,
     pub(super) units: BTreeMap<String, Unit>,
     pub(super) agent_is_dead: bool,
-    pub(super) powered: bool,
+    /// Whether the machine is on.
+    pub powered: bool,
+    /// When the machine was last switched on.
+    pub booted_at: Duration,
     pub(super) starts: u32,
 }
 
@@ -181,6 +186,16 @@ impl Machine {
         for key in ["ca.key", "etcd/ca.key"] {
             self.disk.put(format!("{PKI}/{key}"), "a key", 0o600);
         }
+    }
+
+    /// The content of a certificate that is issued at the time `now`.
+    pub(super) fn dated(&self, content: &str, now: Duration) -> String {
+        if self.dates_certificates { format!("{content} at {}", now.as_millis()) } else { content.to_owned() }
+    }
+
+    /// When a certificate was issued. `None` if it has no date.
+    pub fn issued_at(certificate: &[u8]) -> Option<Duration> {
+        str::from_utf8(certificate).ok()?.rsplit_once(" at ")?.1.parse().ok().map(Duration::from_millis)
     }
 
     /// The certificate that a component would serve if it started now.

@@ -171,7 +171,7 @@ impl World {
     }
 
     /// Adds a node. The node is in the same state as after `kubeadm init` or `kubeadm join`.
-    fn join(&mut self, name: String, control_plane: bool, version: KubernetesVersion) {
+    pub fn join(&mut self, name: String, control_plane: bool, version: KubernetesVersion) {
         let mut machine = blank(&name, version);
         for action in self.newcomer(&name, control_plane).join() {
             machine.carry_out(&action, Duration::ZERO);
@@ -363,7 +363,7 @@ impl World {
         let Some(machine) = self.machines.get_mut(node) else { return };
         machine.agent_is_dead = false;
         if !machine.powered {
-            machine.powered = true;
+            (machine.powered, machine.booted_at) = (true, now);
             machine.boot();
             machine.start_kubelet(now);
             self.report_soon(node);

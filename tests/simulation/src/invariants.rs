@@ -9,6 +9,7 @@ use liftlock_agent_engine::journal::Header;
 use liftlock_agent_engine::transition::Event;
 use liftlock_model::rules::release::STATIC_PODS;
 use liftlock_model::{Fault, Watch, World};
+use liftlock_proto::plan::Purpose;
 use liftlock_proto::step::Step;
 
 use super::lease_invariants::{Bounds, LeaseInvariants, Written};
@@ -34,6 +35,8 @@ pub(super) struct State {
     started_leases: BTreeMap<u64, String>,
     /// Whether every node is upgraded, according to the store.
     pub(super) raised: bool,
+    /// Whether an operator has just asked to remove backups, which needs no lease.
+    pub(super) prunes: bool,
     /// For each node, the highest fencing token of any lease that has changed the node.
     acted: BTreeMap<String, u64>,
     /// The state of the newest rollout, as the coordinator's store has recorded it.
@@ -68,6 +71,8 @@ struct NodeInvariants {
 /// A journal, as it is on the disk.
 struct JournalSeen {
     token: u64,
+    began: Duration,
+    purpose: Purpose,
     plan: String,
     steps: Vec<Step>,
     /// The step that the agent is running or undoing now.
@@ -77,6 +82,8 @@ struct JournalSeen {
 
 /// The prefix that the paths of all backups share.
 const BACKUPS: &str = "/etc/kubernetes/tmp/liftlock-";
+/// The prefix of the folders that kubeadm leaves behind.
+const KUBEADM_BACKUPS: &str = "/etc/kubernetes/tmp/kubeadm-";
 /// The common prefix of the paths of all exports. An export is the set of files that an agent saves
 /// before the node's operating system is replaced. If the agent starts the steps of a lease again
 /// from the beginning, it replaces the old export with a new one.
@@ -250,8 +257,26 @@ impl Invariants {
                 state.started_leases.insert(token, lease);
             }
         }
-        let seen = JournalSeen { token, plan, steps: header.steps, open: None, ended: false };
+        let seen = JournalSeen {
+            token,
+            began: state.now,
+            purpose: header.purpose,
+            plan,
+            steps: header.steps,
+            open: None,
+            ended: false,
+        };
         state.node(node).journal = Some(seen);
+    }
+
+    /// Whether the last lease of `node` was for a rollback.
+    pub(super) fn has_rolled_back(&self, node: &str) -> bool {
+        self.lock().node(node).journal.as_ref().is_some_and(|journal| journal.purpose == Purpose::RollBack)
+    }
+
+    /// Since when the agent of `node` works under its lease. `None` if it has none.
+    pub(super) fn works_since(&self, node: &str) -> Option<Duration> {
+        self.lock().node(node).journal.as_ref().filter(|journal| !journal.ended).map(|journal| journal.began)
     }
 
     /// Records that an agent has written this event into its journal.
@@ -382,6 +407,22 @@ impl State {
             let power = self.ended.last().is_some_and(|(_, what, _)| what.cuts_power());
             return Some(if power { Fault::PowerFails } else { Fault::AgentDies });
         }
+        if let Some(Moment::Step(running, number)) = in_step {
+            let lasting = self.faults.iter().find_map(|one| match one {
+                ScheduledFault::StepFails { node: on, step, nth }
+                    if on == node && *step == running && *nth <= number =>
+                {
+                    Some((one.clone(), *nth == number))
+                }
+                _ => None,
+            });
+            if let Some((fault, is_first)) = lasting {
+                if is_first {
+                    self.strikes(&fault);
+                }
+                return Some(Fault::Fails);
+            }
+        }
         let position = self.faults.iter().position(|one| match one {
             ScheduledFault::ChangeFails { node: on, nth } => on == node && *nth == changes,
             ScheduledFault::ChildDies { node: on, nth } => child && on == node && *nth == child_changes,
@@ -395,13 +436,18 @@ impl State {
     fn check_change(&mut self, world: &World, node: &str, change: &str, child: bool) {
         let now = self.now;
         let raised = self.raised;
+        if self.prunes && change.starts_with("remove ") && change.contains("/etc/kubernetes/tmp/") {
+            return;
+        }
         let invariants = self.node(node);
         if invariants.imports {
             return;
         }
         let journal = invariants.journal.as_ref().filter(|journal| !journal.ended);
         let in_step = journal.is_some_and(|journal| journal.open.is_some());
-        if removes(change, BACKUPS) || removes(change, EXPORTS) && !in_step {
+        if removes(change, BACKUPS)
+            || (removes(change, EXPORTS) || removes(change, KUBEADM_BACKUPS)) && !in_step
+        {
             if journal.is_some() || !raised {
                 self.broken(Invariant::BackupsStay, format!("{node}: {change}"));
             }

@@ -71,8 +71,8 @@ pub(super) struct LeaseInvariants {
     began: Duration,
     /// Whether an operator has added maintenance windows with `liftlock edit`.
     pub(super) edited: bool,
-    /// Whether the rollouts are those of an undo, in which the workers come first.
-    pub(super) undoes: bool,
+    /// Whether workers may come before control planes, as in an undo.
+    pub(super) workers_first: bool,
     /// The hooks that have succeeded in this rollout.
     hooked: BTreeSet<String>,
     /// The hooks that have succeeded in any rollout.
@@ -295,7 +295,9 @@ impl LeaseInvariants {
         let left = |entry: &&NodeEntry| {
             !self.bounds.workers.contains_key(&entry.name) && !matches!(entry.state, NodeState::Raised { .. })
         };
-        if let Some(left) = self.entries.iter().find(left).filter(|_| !self.bounds.replaces && !self.undoes) {
+        if let Some(left) =
+            self.entries.iter().find(left).filter(|_| !self.bounds.replaces && !self.workers_first)
+        {
             say(Invariant::ControlPlanesFirst, format!("but {} is not upgraded", left.name));
         }
         for pool in self.owed.iter().filter(|pool| **pool != worker.pool) {

@@ -6,6 +6,8 @@
 //! store, the network, the clocks and the threads. Each run follows a schedule of faults, which is
 //! generated from a seed. A run takes a few milliseconds, so very many schedules can be tested. The
 //! same seed always gives the same run, message by message.
+//!
+//! [`run`] simulates one rollout on a new cluster, and [`life`] many operations on one cluster.
 
 #![expect(clippy::disallowed_methods, reason = "tests use files and processes directly")]
 #![expect(clippy::indexing_slicing, reason = "the stand-ins index JSON that they made themselves")]
@@ -15,6 +17,7 @@ pub mod features;
 mod hooks_and_alerts;
 mod invariants;
 mod lease_invariants;
+pub mod life;
 pub mod maintenance;
 mod network;
 mod points;
@@ -25,6 +28,7 @@ pub mod run;
 pub mod sabotage;
 pub mod schedule;
 mod search;
+mod site;
 mod store;
 pub mod undo;
 pub mod violation;

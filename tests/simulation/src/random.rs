@@ -51,4 +51,16 @@ impl Random {
         let count = u64::try_from(of.len()).unwrap_or(u64::MAX);
         of.get(usize::try_from(self.within(0..count)).unwrap_or_default())
     }
+
+    /// Returns one of the choices, which must not be empty. Each comes after its weight.
+    pub fn weighted<T: Copy>(&mut self, choices: &[(u64, T)]) -> T {
+        let mut left = self.within(0..choices.iter().map(|(weight, _)| weight).sum());
+        for (weight, choice) in choices {
+            match left.checked_sub(*weight) {
+                Some(rest) => left = rest,
+                None => return *choice,
+            }
+        }
+        choices[0].1
+    }
 }

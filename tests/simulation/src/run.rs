@@ -1,50 +1,31 @@
-//! Simulates one upgrade with one schedule of faults. The simulation includes the agents, a
-//! coordinator, their network and an operator. All of them run in one thread and in virtual time.
+//! Simulates one rollout with one schedule of faults: sets up its cluster, acts as its operator, and
+//! checks its end.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use liftlock_agent::identity::{Enrolled, IdentityStore};
-use liftlock_agent::session::AgentContext;
-use liftlock_agent_node::redeploy::import::import;
-use liftlock_agent_steps as steps;
 use liftlock_core::plan::gates::request::WORKLOADS_WORSE;
 use liftlock_core::plan::stop_kind::StopKind;
-use liftlock_core::plan::undo::Stage;
 use liftlock_document::UpgradePlan;
 use liftlock_identity::authority::Authority;
-use liftlock_identity::clock::Clock as CoordinatorClock;
-use liftlock_keeper::{Keeper, LEASE_TTL_MS, Order};
-use liftlock_model::{Budget, Clients, Fault, Machine, Meanwhile, Picture, Shape, Twin, World};
+use liftlock_keeper::{LEASE_TTL_MS, Order};
+use liftlock_model::{Budget, Clients, Fault, Machine, Picture, Shape, Twin, World};
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::Plan;
-use liftlock_proto::retention::Retention;
 use liftlock_proto::v1;
 use liftlock_proto::v1::agent_message::Message as FromAgent;
 use liftlock_proto::v1::coordinator_message::Message as ToAgent;
 use liftlock_proto::workload::EXCLUDE_FROM_LOAD_BALANCERS;
-use liftlock_trust::enrollment::Identity;
-use tokio::sync::mpsc;
-use tonic::Status;
 
-use super::disk::SimulatedDisk;
-use super::features::HOOK;
-use super::hooks_and_alerts::Outside;
-use super::invariants::Invariants;
 use super::maintenance;
-use super::network::{Arrived, Network, NodeTransport};
-use super::process::{Polled, Process, Started};
 use super::random::Random;
-use super::sabotage::{Sabotage, step_table};
-use super::schedule::{Commit, End, Moment, Outage, Schedule, ScheduledFault, Verb};
-use super::store::SimulatedStore;
+use super::sabotage::Sabotage;
+use super::schedule::{Schedule, ScheduledFault, Verb};
+use super::site::Site;
 use super::undo::{self, EARLIER, LATER};
 use super::violation::{Invariant, Violation};
 use super::workload::{FROM, NEW, TO, TOO_LONG, WINDOW, Wanted};
-
-/// How many messages can be queued for an agent. The coordinator's gRPC service has the same limit.
-const OUTBOX: usize = 64;
 
 /// The time limit of a simulated rollout. If a rollout takes longer, the simulation reports that it
 /// never ends.
@@ -54,15 +35,8 @@ const PATIENCE: Duration = Duration::from_hours(6);
 /// arrive, and the kubelets finish their work.
 const AFTERMATH: Duration = Duration::from_secs(90);
 
-/// The time after which the kernel has written cached data to the disk, even if no program syncs
-/// the data.
-const WRITE_BACK: Duration = Duration::from_secs(35);
-
 /// How long the deliberate bug [`Sabotage::OldFirst`] is active.
 const OLD_FIRST: Duration = Duration::from_mins(3);
-
-/// The time after which systemd restarts a program that has ended (`RestartSec`).
-const RESTART: Duration = Duration::from_secs(1);
 
 /// The result of one simulation run.
 #[derive(Debug, Clone, Default)]
@@ -100,22 +74,9 @@ pub enum Outcome {
 struct Simulation<'a> {
     schedule: &'a Schedule,
     sabotage: Option<Sabotage>,
-    authority: &'a Arc<Authority>,
-    invariants: Invariants,
+    site: Site,
     random: Random,
-    twin: Twin,
-    network: Network,
-    nodes: BTreeMap<String, Node>,
-    store: SimulatedStore,
-    clock_ahead_ms: i64,
-    keeper: Option<Keeper>,
-    outside: Outside,
-    /// The time at which the stopped coordinator starts again.
-    coordinator_back: Option<Duration>,
-    /// The faults that are scheduled for a fixed time, earliest first.
-    timed: BTreeMap<(Duration, usize), ScheduledFault>,
     began: Duration,
-    now: Duration,
     operator: Operator,
     events: u64,
     /// The state of each node at the start.
@@ -133,16 +94,6 @@ struct AtStop {
     /// True once the rollout for this stop has granted its first lease. From then on, the rollout
     /// may modify the nodes.
     started: bool,
-}
-
-struct Node {
-    disk: SimulatedDisk,
-    process: Option<Process>,
-    /// The time at which the stopped agent will start again, and the kind of fault that stopped it.
-    /// `None` while the agent runs.
-    back: Option<(Duration, End)>,
-    stopped_until: Option<Duration>,
-    disk_full_until: Option<Duration>,
 }
 
 /// The state of the simulated operator, such as which actions it has already taken.
@@ -168,22 +119,6 @@ struct Operator {
     rests_since: Option<Duration>,
 }
 
-/// The coordinator's clock.
-struct WallClock {
-    twin: Twin,
-    ahead_ms: i64,
-}
-
-impl CoordinatorClock for WallClock {
-    fn unix_ms(&self) -> u64 {
-        self.twin.world().unix_ms("coordinator").saturating_add_signed(self.ahead_ms)
-    }
-
-    fn steady_ms(&self) -> u64 {
-        u64::try_from(self.twin.world().now().as_millis()).unwrap_or(u64::MAX)
-    }
-}
-
 /// Runs one simulation with the faults in `schedule`. If `keep_log` is true, the result contains a
 /// log of everything that happened.
 pub fn run(
@@ -199,7 +134,7 @@ pub fn run(
     }
     simulation.arm();
     simulation.go_on();
-    let Simulation { invariants, operator, events, .. } = simulation;
+    let Simulation { site: Site { invariants, .. }, operator, events, .. } = simulation;
     let violation = invariants.first_violation();
     let invariants = std::mem::take(&mut *invariants.lock());
     Ended {
@@ -216,7 +151,7 @@ impl<'a> Simulation<'a> {
     fn new(
         schedule: &'a Schedule,
         sabotage: Option<Sabotage>,
-        authority: &'a Arc<Authority>,
+        authority: &Arc<Authority>,
         keep_log: bool,
     ) -> Self {
         let Schedule { control_planes, workers, .. } = *schedule;
@@ -265,30 +200,16 @@ impl<'a> Simulation<'a> {
         };
         let mut names = schedule.nodes();
         names.retain(|node| schedule.wanted.dead() != Some(node));
-        let invariants = Invariants::new(schedule, keep_log, began);
-        twin.world().watch(Arc::new(invariants.clone()));
-        let node = |name: &String| {
-            let disk = SimulatedDisk::new(name, &invariants, sabotage);
-            let disk = if schedule.around.redeploy { disk.in_machine(&twin) } else { disk };
-            let back = Some((began, End::Agent));
-            let node = Node { disk, process: None, back, stopped_until: None, disk_full_until: None };
-            (name.clone(), node)
-        };
+        let mut site = Site::new(twin.clone(), schedule, sabotage, authority, keep_log);
+        for name in &names {
+            site.add_agent(name);
+        }
         Self {
             schedule,
             sabotage,
-            authority,
+            site,
             random: Random::apart(schedule.seed, 3),
-            network: Network::new(schedule.seed, &invariants, sabotage),
-            nodes: names.iter().map(node).collect(),
-            store: SimulatedStore::new(&invariants),
-            clock_ahead_ms: i64::try_from(schedule.around.clock_ahead.as_millis()).unwrap_or_default(),
-            keeper: None,
-            outside: Outside::new(&schedule.around, sabotage, &invariants, began),
-            coordinator_back: Some(began),
-            timed: BTreeMap::new(),
             began,
-            now: began,
             operator: Operator { looks_at: began + Duration::from_secs(1), ..Operator::default() },
             events: 0,
             pictures: names
@@ -297,321 +218,98 @@ impl<'a> Simulation<'a> {
                 .collect(),
             at_stops: BTreeMap::new(),
             seen_commits: 0,
-            invariants,
-            twin,
         }
     }
 
     /// Schedules the faults. Their times and points count from now.
     fn arm(&mut self) {
-        let faults = &self.schedule.faults;
-        let timed = faults.iter().enumerate();
-        self.timed =
-            timed.filter_map(|(index, one)| Some(((self.now + one.at()?, index), one.clone()))).collect();
-        self.invariants.arm(faults);
-        self.store.arm(faults);
-        (self.began, self.seen_commits) = (self.now, 0);
+        self.site.arm(&self.schedule.faults);
+        (self.began, self.seen_commits) = (self.site.now, 0);
     }
 
     /// Lets the operator undo the upgrade, which must have finished.
     fn turn_to_undo(&mut self) {
         if self.operator.rest != Some(Outcome::Raised) {
             let seen = format!("the upgrade before the undo has not finished: {}", self.describe_progress());
-            self.invariants.broken(Invariant::Ends, seen);
+            self.site.invariants.broken(Invariant::Ends, seen);
         }
-        if let Some(keeper) = &self.keeper {
+        if let Some(keeper) = &self.site.keeper {
             keeper.request_facts();
         }
-        self.invariants.lock().leases.undoes = true;
-        self.operator =
-            Operator { undoes: true, looks_at: self.now + Duration::from_secs(1), ..Operator::default() };
+        self.site.invariants.lock().leases.workers_first = true;
+        self.operator = Operator {
+            undoes: true,
+            looks_at: self.site.now + Duration::from_secs(1),
+            ..Operator::default()
+        };
     }
 
     fn go_on(&mut self) {
-        self.invariants.tick(self.now);
-        self.network.tick(self.now);
         loop {
-            let mut moved = self.come_back();
+            let mut moved = self.site.come_back();
             moved |= self.faults();
-            moved |= self.processes();
-            moved |= self.network.pump();
+            moved |= self.site.processes();
+            moved |= self.site.network.pump();
             moved |= self.arrivals();
             moved |= self.outside();
             moved |= self.operator();
-            let outage = self.twin.world().outages.pop_first();
+            let outage = self.site.twin.world().outages.pop_first();
             if let Some(app) = outage {
-                self.invariants.broken(Invariant::LastPodStays, format!("{app} has no ready pod"));
+                self.site.invariants.broken(Invariant::LastPodStays, format!("{app} has no ready pod"));
             }
             if self.operator.undoes
-                && let Some(seen) = undo::skew(&self.twin.world())
+                && let Some(seen) = undo::skew(&self.site.twin.world())
             {
-                self.invariants.broken(Invariant::Skew, seen);
+                self.site.invariants.broken(Invariant::Skew, seen);
             }
-            if self.invariants.first_violation().is_some() {
+            if self.site.invariants.first_violation().is_some() {
                 return;
             }
             if moved {
                 continue;
             }
             if let Some(at) = self.operator.ended_at {
-                if !self.all_is_well() || self.network.is_parted() {
-                    self.operator.ended_at = Some(self.now);
-                } else if self.now >= at + AFTERMATH {
+                if !self.site.all_is_well() || self.site.network.is_parted() {
+                    self.operator.ended_at = Some(self.site.now);
+                } else if self.site.now >= at + AFTERMATH {
                     return self.look_at_the_end();
                 }
             }
-            if self.now > self.began + PATIENCE {
+            if self.site.now > self.began + PATIENCE {
                 // The rollout may never have started, for example if an early power cut broke the
                 // only control plane.
-                if self.keeper.is_some() && self.rollout().is_none() {
+                if self.site.keeper.is_some() && self.rollout().is_none() {
                     if self.schedule.must_be_applied() {
                         let seen = format!("no plan was applied in {PATIENCE:?}: {}", self.operator.refused);
-                        self.invariants.broken(Invariant::Applied, seen);
+                        self.site.invariants.broken(Invariant::Applied, seen);
                     }
                     return;
                 }
                 let seen =
                     format!("the rollout has not ended after {PATIENCE:?}: {}", self.describe_progress());
-                return self.invariants.broken(Invariant::Ends, seen);
+                return self.site.invariants.broken(Invariant::Ends, seen);
             }
-            self.time_passes();
+            self.site.time_passes(self.operator.looks_at);
+            self.events += 1;
         }
     }
 
     /// The newest rollout. `None` if there is no rollout, or if the coordinator is not running. An
     /// upgrade that the operator wants to undo does not count.
     fn rollout(&self) -> Option<v1::Rollout> {
-        let rollout = self.keeper.as_ref()?.rollout(None).ok()?;
+        let rollout = self.site.keeper.as_ref()?.rollout(None).ok()?;
         let undoes = rollout.plan.as_ref()?.policy.as_ref()?.undoes.is_some();
         (undoes == self.operator.undoes).then_some(rollout)
-    }
-
-    /// Advances the simulated time to the next moment at which anything happens.
-    fn time_passes(&mut self) {
-        let backs = self.nodes.values().flat_map(|node| {
-            let back = node.back.map(|(at, _)| at);
-            back.into_iter().chain(node.stopped_until).chain(node.disk_full_until)
-        });
-        let others = self.network.next().into_iter().chain(self.coordinator_back).chain(backs);
-        let others = others.chain(self.outside.next());
-        let others = others.chain(self.timed.keys().next().map(|(at, _)| *at));
-        let next = others.chain([self.operator.looks_at]).filter(|at| *at > self.now).min();
-        let mut world = self.twin.world();
-        if let Some(next) = next {
-            world.wake_at(next);
-        }
-        world.advance();
-        drop(world);
-        self.events += 1;
-        self.clock_follows();
-    }
-
-    /// Copies the current time from the simulated cluster, whose clock may have advanced.
-    fn clock_follows(&mut self) {
-        self.now = self.twin.world().now();
-        self.invariants.tick(self.now);
-        self.network.tick(self.now);
-    }
-
-    /// Polls each agent until it can make no more progress. Returns whether any agent made
-    /// progress.
-    fn processes(&mut self) -> bool {
-        let mut moved = false;
-        let names: Vec<String> = self.nodes.keys().cloned().collect();
-        for name in names {
-            while let Some(node) = self.nodes.get_mut(&name) {
-                if node.stopped_until.is_some() {
-                    break;
-                }
-                let Some(process) = &mut node.process else { break };
-                let polled = process.poll();
-                if polled == Polled::Nothing {
-                    break;
-                }
-                moved = true;
-                if polled == Polled::Ended {
-                    self.end_process(&name, End::Agent, RESTART);
-                } else {
-                    self.invariants.awaits(&name);
-                    self.carry_out_ends();
-                }
-            }
-        }
-        moved
-    }
-
-    /// Stops the agents and machines whose planned faults have just been triggered.
-    fn carry_out_ends(&mut self) {
-        let ended = std::mem::take(&mut self.invariants.lock().ended);
-        for (name, what, away) in ended {
-            self.end_process(&name, what, away);
-        }
-    }
-
-    fn end_process(&mut self, name: &str, what: End, away: Duration) {
-        let Some(node) = self.nodes.get_mut(name) else { return };
-        node.process = None;
-        node.stopped_until = None;
-        node.back = Some((self.now + away, what));
-        self.network.process_ended(name, what.cuts_power());
-        if what.cuts_power() {
-            self.twin.world().strike(name, Fault::PowerFails);
-            if let Some(path) = self.manifest_in_flight(name) {
-                let mut world = self.twin.world();
-                world.change(name, |machine| match what {
-                    End::PowerAndManifest => {
-                        machine.disk.remove(path.as_str().into());
-                    }
-                    End::PowerEmptiesManifest => machine.disk.put(path.as_str(), "", 0o600),
-                    _ => {}
-                });
-            }
-        }
-        self.invariants.log(|| format!("{name}: {what:?} has ended, and starts again after {away:?}"));
-    }
-
-    /// Returns the static pod manifest that was last written or moved on the node `name`. Returns
-    /// `None` if a power cut can no longer undo that change, or if there was no change.
-    fn manifest_in_flight(&self, name: &str) -> Option<String> {
-        let world = self.twin.world();
-        let unsynced = world.machine(name)?.unsynced.iter();
-        let manifests = unsynced.filter(|(path, at)| {
-            path.starts_with("/etc/kubernetes/manifests/") && **at + WRITE_BACK > self.now
-        });
-        manifests.max_by_key(|(_, at)| **at).map(|(path, _)| path.clone())
-    }
-
-    /// Restarts the agents, machines and coordinators whose downtime is over.
-    fn come_back(&mut self) -> bool {
-        let now = self.now;
-        let mut moved = false;
-        let names: Vec<String> = self.nodes.keys().cloned().collect();
-        for name in names {
-            let Some(node) = self.nodes.get_mut(&name) else { continue };
-            if node.disk_full_until.is_some_and(|until| until <= now) {
-                node.disk_full_until = None;
-                node.disk.fill(false);
-            }
-            if node.stopped_until.is_some_and(|until| until <= now) {
-                node.stopped_until = None;
-                moved = true;
-            }
-            if let Some((_, what)) = node.back.take_if(|(at, _)| *at <= now) {
-                node.disk.agent_starts(what.cuts_power());
-                let meanwhile =
-                    if what == End::AgentOnly { Meanwhile::Ended } else { Meanwhile::StillRunning };
-                self.twin.restart(&name, meanwhile);
-                self.clock_follows();
-                self.start_agent(&name);
-                moved = true;
-            }
-        }
-        if self.coordinator_back.is_some_and(|at| at <= now) {
-            self.coordinator_back = None;
-            self.start_coordinator();
-            moved = true;
-        }
-        moved
-    }
-
-    fn start_agent(&mut self, name: &str) {
-        let Some(node) = self.nodes.get_mut(name) else { return };
-        let (Ok(node_name), Ok(coordinator)) = (name.parse::<NodeName>(), "https://coordinator:7443".parse())
-        else {
-            return;
-        };
-        self.invariants.log(|| format!("{name}: the agent starts"));
-        let (started, host) = (Started::default(), self.twin.host(name));
-        let resources = self.twin.resources(name);
-        let clock = Arc::clone(&host.clock);
-        let transport = NodeTransport { network: self.network.clone(), node: name.to_owned(), clock };
-        let place = AgentContext {
-            host: host.clone(),
-            resources: resources.clone(),
-            node: node_name.clone(),
-            disk: Arc::new(node.disk.clone()),
-            steps: step_table(self.sabotage),
-            preparations: Arc::new(steps::preparation),
-            tasks: Arc::new(started.clone()),
-            transport: Arc::new(transport),
-            // Keep only one backup, so that the agent removes as many backups as it is allowed to.
-            retention: Retention { keep: Some(1), ..Retention::default() },
-        };
-        let store = IdentityStore::new(Arc::new(node.disk.clone()), "/var/lib/liftlock/identity".into());
-        let identity =
-            Identity { key_pem: String::new(), certificate_pem: String::new(), ca_pem: String::new() };
-        // These values are never used. The simulated connection has no TLS, and the certificate
-        // does not expire.
-        let enrolled = Enrolled {
-            identity,
-            coordinator,
-            node: node_name.clone(),
-            renew_at_ms: u64::MAX,
-            ends_at_ms: u64::MAX,
-        };
-        // If the node's system was replaced, import the saved data before the agent starts, and
-        // retry until the import succeeds. On a real node, a systemd unit does this.
-        let (invariants, name) = (self.invariants.clone(), name.to_owned());
-        let before = async move {
-            let Some(replacement) = resources.redeploy else { return };
-            invariants.imports(&name, true);
-            while let Err(error) = import(&host, &node_name, &replacement.store, None).await {
-                invariants.log(|| format!("{name}: the import failed: {error}"));
-                host.clock.sleep(RESTART).await;
-            }
-            invariants.imports(&name, false);
-        };
-        node.process = Some(Process::start(place, started, store, enrolled, before));
-    }
-
-    fn start_coordinator(&mut self) {
-        self.invariants.log(|| "the coordinator starts".to_owned());
-        self.store.coordinator_starts();
-        let clock = WallClock { twin: self.twin.clone(), ahead_ms: self.clock_ahead_ms };
-        let keeper = Keeper::open(Box::new(self.store.clone()), Arc::clone(self.authority), Box::new(clock));
-        match keeper {
-            Ok(keeper) => {
-                let keeper = keeper.with_gate_recheck().with_taints(true);
-                let keeper = keeper.with_hooks([HOOK.to_owned()].into());
-                let asks = self.schedule.around.alarms.is_some();
-                self.keeper = Some(if asks { keeper.asking_for_alerts() } else { keeper });
-                self.network.listen(true);
-            }
-            Err(_) => self.coordinator_back = Some(self.now + RESTART),
-        }
-        self.coordinator_lives_on();
-    }
-
-    fn end_coordinator(&mut self, away: Duration) {
-        self.invariants.log(|| format!("the coordinator has ended, and starts again after {away:?}"));
-        self.keeper = None;
-        self.outside.end();
-        self.network.listen(false);
-        self.coordinator_back = Some(self.now + away);
-    }
-
-    /// Schedules a restart of the coordinator if it has crashed at a commit, or if its store is
-    /// full. Call this function after each action of the coordinator.
-    fn coordinator_lives_on(&mut self) {
-        if let Some(away) = self.store.ended() {
-            self.end_coordinator(away);
-        } else if let Some(lasts) = self.store.full()
-            && self.coordinator_back.is_none()
-        {
-            // The store is full. The coordinator keeps running, but cannot store anything until an
-            // operator frees disk space and restarts it.
-            self.coordinator_back = Some(self.now + lasts);
-        }
     }
 
     /// Runs the coordinator's hooks, and asks Prometheus for alerts. Returns whether there was
     /// anything to do.
     fn outside(&mut self) -> bool {
-        let Some(keeper) = &self.keeper else { return false };
-        let moved = self.outside.go_on(keeper, self.now);
+        let Some(keeper) = &self.site.keeper else { return false };
+        let moved = self.site.outside.go_on(keeper, self.site.now);
         // Check whether the coordinator needs a restart. The store may have become full when the
         // coordinator tried to record a hook call.
-        self.coordinator_lives_on();
+        self.site.coordinator_lives_on();
         if moved {
             self.watch_grants();
         }
@@ -621,53 +319,16 @@ impl<'a> Simulation<'a> {
     /// Gives the coordinator the messages that have arrived. Returns whether there were any.
     fn arrivals(&mut self) -> bool {
         let mut moved = false;
-        while let Some(arrived) = self.network.arrive() {
+        while let Some(arrived) = self.site.network.arrive() {
             moved = true;
             self.events += 1;
-            self.hear(arrived);
-            self.coordinator_lives_on();
+            if !self.listens_to_no(&arrived.node, arrived.message.as_ref()) {
+                self.site.hear(arrived);
+            }
+            self.site.coordinator_lives_on();
             self.watch_grants();
         }
         moved
-    }
-
-    fn hear(&mut self, arrived: Arrived) {
-        let Some(keeper) = &self.keeper else { return };
-        let Arrived { connection, node, session, message } = arrived;
-        let Ok(name) = node.parse::<NodeName>() else { return };
-        if self.listens_to_no(&node, message.as_ref()) {
-            return;
-        }
-        match (message, session) {
-            (None, Some(session)) => keeper.close_session(&name, session),
-            (Some(FromAgent::Hello(hello)), None) => {
-                self.invariants.log(|| {
-                    let held = hello.held.as_ref().map(|held| (held.fencing_token, held.ended.is_some()));
-                    format!(
-                        "{node} connects; its newest fencing token is {}, its lease is {held:?}",
-                        hello.highest_token
-                    )
-                });
-                let (outbox, inbox) = mpsc::channel(OUTBOX);
-                match keeper.open_session(&name, None, hello, outbox) {
-                    Ok(session) => self.network.opened(connection, session, inbox),
-                    Err(error) => {
-                        self.network.refuse(connection, Status::failed_precondition(error.to_string()));
-                    }
-                }
-            }
-            // The session has already ended, so ignore a closed stream or a late message from the
-            // agent.
-            (_, None) => {}
-            (Some(message), Some(session)) => match keeper.handle_message(&name, session, message) {
-                Ok(true) => {}
-                Ok(false) => self.network.refuse(connection, Status::aborted("the session has ended")),
-                Err(error) => {
-                    keeper.close_session(&name, session);
-                    self.network.refuse(connection, Status::invalid_argument(error.to_string()));
-                }
-            },
-        }
     }
 
     /// Does two things if the store has new commits:
@@ -675,8 +336,8 @@ impl<'a> Simulation<'a> {
     /// - It records the state of the nodes at the start of each stop, except the first stop.
     /// - It simulates the deliberate bug `Sabotage::TwoLeases`, if that bug is selected.
     fn watch_grants(&mut self) {
-        let commits = self.store.commits();
-        if commits == self.seen_commits || self.keeper.is_none() {
+        let commits = self.site.store.commits();
+        if commits == self.seen_commits || self.site.keeper.is_none() {
             return;
         }
         self.seen_commits = commits;
@@ -690,16 +351,16 @@ impl<'a> Simulation<'a> {
     /// rolled back, the nodes must return to the state recorded for that stop.
     fn look_at_the_stop(&mut self) {
         let Some(stop) =
-            self.store.newest().filter(|number| *number > 1 || self.at_stops.contains_key(number))
+            self.site.store.newest().filter(|number| *number > 1 || self.at_stops.contains_key(number))
         else {
             return;
         };
-        let started = !self.store.leases().is_empty();
+        let started = !self.site.store.leases().is_empty();
         if self.at_stops.get(&stop).is_some_and(|at_stop| at_stop.started) {
             return;
         }
         let pictures =
-            self.nodes.keys().filter_map(|node| Some((node.clone(), self.picture(node)?))).collect();
+            self.site.nodes.keys().filter_map(|node| Some((node.clone(), self.picture(node)?))).collect();
         self.at_stops.insert(stop, AtStop { pictures, started });
     }
 
@@ -727,13 +388,13 @@ impl<'a> Simulation<'a> {
             known: Vec::new(),
             approval: None,
         };
-        self.network.forge(&node.name, &ToAgent::Grant(grant));
+        self.site.network.forge(&node.name, &ToAgent::Grant(grant));
     }
 
     /// While the deliberate bug `Sabotage::OldFirst` is active, returns the name of the node that
     /// is being replaced. Otherwise returns `None`.
     fn old_first(&self) -> Option<&str> {
-        let lasts = self.sabotage == Some(Sabotage::OldFirst) && self.now <= self.began + OLD_FIRST;
+        let lasts = self.sabotage == Some(Sabotage::OldFirst) && self.site.now <= self.began + OLD_FIRST;
         match &self.schedule.wanted {
             Wanted::Replacement { old, dead: false } if lasts => Some(old),
             _ => None,
@@ -767,12 +428,13 @@ impl<'a> Simulation<'a> {
         }
         if let Some(FromAgent::RenewLease(renewal)) = message {
             let renewed = v1::LeaseRenewed { fencing_token: renewal.fencing_token, ttl_ms: LEASE_TTL_MS };
-            self.network.forge(node, &ToAgent::LeaseRenewed(renewed));
+            self.site.network.forge(node, &ToAgent::LeaseRenewed(renewed));
         }
         if let Some(FromAgent::AskForAdvice(asked)) = message {
             let plain = v1::Advice { plain: true, ..v1::Advice::default() };
             let outcome = Some(v1::advice_answer::Outcome::Advice(plain));
-            self.network
+            self.site
+                .network
                 .forge(node, &ToAgent::AdviceAnswer(v1::AdviceAnswer { number: asked.number, outcome }));
             return true;
         }
@@ -782,80 +444,30 @@ impl<'a> Simulation<'a> {
     /// Carries out the faults whose time has come.
     fn faults(&mut self) -> bool {
         let mut moved = false;
-        while let Some(entry) = self.timed.first_entry() {
-            if entry.key().0 > self.now {
-                break;
-            }
-            let fault = entry.remove();
+        while let Some(fault) = self.site.due_fault() {
             moved = true;
-            self.invariants.strikes(&fault);
-            self.strike(fault);
+            match fault {
+                ScheduledFault::CoordinatorRestored { copy, away, .. } => {
+                    if self.site.store.put_back(copy) {
+                        // The operator applies a new plan, and its rollback returns to the state at that time.
+                        if self.site.store.newest().is_none() {
+                            self.at_stops =
+                                [(1, AtStop { pictures: self.pictures.clone(), started: false })].into();
+                        }
+                        self.site.end_coordinator(away);
+                    }
+                }
+                ScheduledFault::Order { verb, .. } => {
+                    self.order(&verb);
+                }
+                fault => self.site.strike(fault),
+            }
         }
         moved
     }
 
-    fn strike(&mut self, fault: ScheduledFault) {
-        let now = self.now;
-        match fault {
-            ScheduledFault::Ends { node, what, away, .. } => {
-                if self.nodes.get(&node).is_some_and(|node| node.process.is_some()) {
-                    self.end_process(&node, what, away);
-                }
-            }
-            ScheduledFault::Outage { of, lasts, .. } => self.interrupt(&of, now + lasts),
-            ScheduledFault::Reset { node, .. } => self.network.reset(&node),
-            ScheduledFault::CoordinatorEnds { away, .. } => self.end_coordinator(away),
-            ScheduledFault::CoordinatorRestored { copy, away, .. } => {
-                if self.store.put_back(copy) {
-                    // The operator applies a new plan, and its rollback returns to the state at that time.
-                    if self.store.newest().is_none() {
-                        self.at_stops =
-                            [(1, AtStop { pictures: self.pictures.clone(), started: false })].into();
-                    }
-                    self.end_coordinator(away);
-                }
-            }
-            ScheduledFault::ClockSet { node, by_ms, .. } => {
-                let machine = node.unwrap_or_else(|| "coordinator".to_owned());
-                self.twin.world().wall_clock_off_by.insert(machine, by_ms);
-            }
-            ScheduledFault::Order { verb, .. } => {
-                self.order(&verb);
-            }
-            // These faults have no fixed time. They are triggered elsewhere, by a change on a node
-            // or by a commit to the store.
-            ScheduledFault::ChangeFails { .. }
-            | ScheduledFault::ChildDies { .. }
-            | ScheduledFault::StoreFull { .. } => {}
-        }
-    }
-
-    /// Starts an outage of a disk, an agent, a network or the API. The outage lasts until the time
-    /// `until`.
-    fn interrupt(&mut self, of: &Outage, until: Duration) {
-        match of {
-            Outage::Disk(node) => {
-                if let Some(node) = self.nodes.get_mut(node) {
-                    node.disk.fill(true);
-                    node.disk_full_until = Some(until);
-                }
-            }
-            Outage::Agent(node) => {
-                if let Some(node) = self.nodes.get_mut(node).filter(|node| node.process.is_some()) {
-                    node.stopped_until = Some(until);
-                }
-            }
-            Outage::Network(node, way) => self.network.part(node, *way, until),
-            Outage::Api => {
-                let mut world = self.twin.world();
-                world.api_is_away_until = until;
-                world.wake_at(until);
-            }
-        }
-    }
-
     fn order(&mut self, verb: &Verb) -> bool {
-        let Some(keeper) = &self.keeper else { return false };
+        let Some(keeper) = &self.site.keeper else { return false };
         let named = |name: &String| name.parse::<NodeName>().ok();
         let order = match verb {
             Verb::Pause => Order::Pause,
@@ -870,9 +482,9 @@ impl<'a> Simulation<'a> {
             Verb::Edit => return self.edit(),
         };
         let result = keeper.order(&order, "simulated");
-        self.invariants.log(|| format!("an operator orders {verb:?}: {result:?}"));
+        self.site.invariants.log(|| format!("an operator orders {verb:?}: {result:?}"));
         let taken = result.is_ok();
-        self.coordinator_lives_on();
+        self.site.coordinator_lives_on();
         self.watch_grants();
         taken
     }
@@ -880,7 +492,7 @@ impl<'a> Simulation<'a> {
     /// Simulates an operator who adds maintenance windows to the rollout with `liftlock edit`.
     /// Checks that the edit changes nothing else.
     fn edit(&mut self) -> bool {
-        let Some(keeper) = &self.keeper else { return false };
+        let Some(keeper) = &self.site.keeper else { return false };
         let before = keeper.rollout(None);
         let conduct = self.schedule.conduct_inside(WINDOW);
         let document = UpgradePlan::new(self.schedule.wanted.target(), self.schedule.policy());
@@ -891,7 +503,7 @@ impl<'a> Simulation<'a> {
             }
             _ => keeper.edit(&document.with_conduct(conduct), "simulated").map_err(|error| error.to_string()),
         };
-        self.invariants.log(|| format!("an operator edits: {result:?}"));
+        self.site.invariants.log(|| format!("an operator edits: {result:?}"));
         if let (Ok(()), Ok(before), Ok(after)) = (&result, before, keeper.rollout(None)) {
             let sealed = |rollout: &v1::Rollout| rollout.plan.as_ref().map(|plan| plan.hash.clone());
             let ended = |rollout: &v1::Rollout| {
@@ -900,11 +512,11 @@ impl<'a> Simulation<'a> {
             };
             if sealed(&before) != sealed(&after) || ended(&before) != ended(&after) {
                 let seen = format!("it was {:?} and is {:?}", before.phase(), after.phase());
-                self.invariants.broken(Invariant::EditsConduct, seen);
+                self.site.invariants.broken(Invariant::EditsConduct, seen);
             }
-            self.invariants.lock().leases.edited = true;
+            self.site.invariants.lock().leases.edited = true;
         }
-        self.coordinator_lives_on();
+        self.site.coordinator_lives_on();
         self.watch_grants();
         result.is_ok()
     }
@@ -912,11 +524,11 @@ impl<'a> Simulation<'a> {
     /// Lets the simulated operator act. The operator either applies a plan, or decides how a
     /// waiting rollout continues.
     fn operator(&mut self) -> bool {
-        if self.now < self.operator.looks_at || self.operator.ended_at.is_some() {
+        if self.site.now < self.operator.looks_at || self.operator.ended_at.is_some() {
             return false;
         }
-        self.operator.looks_at = self.now + Duration::from_secs(3);
-        let Some(keeper) = &self.keeper else { return false };
+        self.operator.looks_at = self.site.now + Duration::from_secs(3);
+        let Some(keeper) = &self.site.keeper else { return false };
         // Let the keeper check whether a waiting rollout can continue. In the real coordinator, a
         // timer makes this call at about the same interval.
         keeper.recheck_rollout();
@@ -943,24 +555,24 @@ impl<'a> Simulation<'a> {
                 Err(refusals) => {
                     let why: Vec<&str> = refusals.iter().map(|refusal| refusal.message.as_str()).collect();
                     self.operator.refused = why.join("; ");
-                    self.invariants.log(|| format!("no plan is made: {}", self.operator.refused));
+                    self.site.invariants.log(|| format!("no plan is made: {}", self.operator.refused));
                     // The agents sent their facts at startup. If an outage affected those facts,
                     // every plan is refused. So if there is still no plan after 30 minutes, request
                     // new facts. (The real `liftlock plan` always requests new facts.)
-                    if self.now > self.began + Duration::from_mins(30) {
+                    if self.site.now > self.began + Duration::from_mins(30) {
                         keeper.request_facts();
                     }
                     return false;
                 }
             };
             let applied = keeper.apply_with_conduct(&path, &conduct, None, "simulated");
-            self.invariants.log(|| format!("an operator applies the plan: {applied:?}"));
+            self.site.invariants.log(|| format!("an operator applies the plan: {applied:?}"));
             self.operator.applied = applied.is_ok();
             self.operator.ever_applied |= applied.is_ok();
             if self.sabotage == Some(Sabotage::OldFirst) && self.schedule.wanted.joins().is_some() {
                 self.order(&Verb::Pause);
             }
-            self.coordinator_lives_on();
+            self.site.coordinator_lives_on();
             self.watch_grants();
             return true;
         }
@@ -976,11 +588,11 @@ impl<'a> Simulation<'a> {
             v1::RolloutPhase::RolledBack => self.ends(Outcome::RolledBack),
             v1::RolloutPhase::Aborted => self.ends(Outcome::Aborted),
             v1::RolloutPhase::Paused if self.lets_the_old_leave_first(&rollout) => false,
-            v1::RolloutPhase::Paused if !leased && self.all_is_well() => self.order(&Verb::Resume),
-            v1::RolloutPhase::Halted if !leased && self.all_is_well() => {
+            v1::RolloutPhase::Paused if !leased && self.site.all_is_well() => self.order(&Verb::Resume),
+            v1::RolloutPhase::Halted if !leased && self.site.all_is_well() => {
                 self.has_settled() && self.decide(&rollout)
             }
-            v1::RolloutPhase::Running if self.all_is_well() => self.accept_pods_without_room(&rollout),
+            v1::RolloutPhase::Running if self.site.all_is_well() => self.accept_pods_without_room(&rollout),
             _ => false,
         }
     }
@@ -988,7 +600,7 @@ impl<'a> Simulation<'a> {
     /// Lets the next node start if it waits for pods that fit on no node. The gate must open by
     /// itself in every other case.
     fn accept_pods_without_room(&mut self, rollout: &v1::Rollout) -> bool {
-        let lacks_room = self.twin.world().cluster.pods.values().any(|pod| pod.node.is_none());
+        let lacks_room = self.site.twin.world().cluster.pods.values().any(|pod| pod.node.is_none());
         let is_held = lacks_room && rollout.reason.contains(WORKLOADS_WORSE.name);
         let next = rollout.nodes.iter().find(|node| is_held && node.phase() == v1::NodePhase::Prepared);
         next.is_some_and(|next| self.order(&Verb::Retry(next.name.clone())))
@@ -997,29 +609,19 @@ impl<'a> Simulation<'a> {
     /// Returns whether the containers of the skipped nodes have had enough time to restart. Also
     /// returns true if no node was skipped.
     fn has_settled(&mut self) -> bool {
-        if self.invariants.passed_over().is_empty() {
+        if self.site.invariants.passed_over().is_empty() {
             return true;
         }
-        let since = *self.operator.rests_since.get_or_insert(self.now);
-        self.now >= since + AFTERMATH
-    }
-
-    /// Whether all agents and the coordinator are running, no disk is full, and no more faults are
-    /// planned.
-    fn all_is_well(&self) -> bool {
-        let nodes = self.nodes.values().all(|node| {
-            node.process.is_some() && node.stopped_until.is_none() && node.disk_full_until.is_none()
-        });
-        nodes && self.timed.is_empty() && self.coordinator_back.is_none() && self.store.full().is_none()
+        let since = *self.operator.rests_since.get_or_insert(self.site.now);
+        self.site.now >= since + AFTERMATH
     }
 
     fn ends(&mut self, outcome: Outcome) -> bool {
-        self.invariants.log(|| format!("the rollout has ended: {outcome:?}"));
+        self.site.invariants.log(|| format!("the rollout has ended: {outcome:?}"));
         self.operator.rest.get_or_insert(outcome);
-        self.operator.ended_at = Some(self.now);
+        self.operator.ended_at = Some(self.site.now);
         // The rollout has ended, so cancel the faults that have not occurred yet.
-        self.timed.clear();
-        self.invariants.lock().faults.clear();
+        self.site.disarm();
         true
     }
 
@@ -1031,15 +633,16 @@ impl<'a> Simulation<'a> {
             if self.schedule.needs_nobody() {
                 let seen =
                     format!("the rollout waits for a decision, but no fault requires it: {}", rollout.reason);
-                self.invariants.broken(Invariant::AsksNobody, seen);
+                self.site.invariants.broken(Invariant::AsksNobody, seen);
             }
         }
         self.look_at_the_passed_over(rollout);
         self.operator.rests_since = None;
         if self.schedule.wanted.asks() && self.random.percent(50) {
-            self.invariants
+            self.site
+                .invariants
                 .log(|| "an operator removes the disruption budget that blocks the drain".to_owned());
-            self.twin.world().cluster.budgets.clear();
+            self.site.twin.world().cluster.budgets.clear();
         }
         let stuck = rollout.nodes.iter().find(|node| {
             use v1::NodePhase::{Failed, Quarantined, RolledBack};
@@ -1067,7 +670,7 @@ impl<'a> Simulation<'a> {
             _ if rollout.reason.contains("`liftlock abort`") => Verb::Abort,
             _ => {
                 let seen = format!("neither a retry nor a rollback ends the rollout: {}", rollout.reason);
-                self.invariants.broken(Invariant::Ends, seen);
+                self.site.invariants.broken(Invariant::Ends, seen);
                 return true;
             }
         };
@@ -1095,7 +698,7 @@ impl<'a> Simulation<'a> {
     fn look_at_the_end(&mut self) {
         let Some(rollout) = self.rollout() else { return };
         let aborted = rollout.phase() == v1::RolloutPhase::Aborted;
-        let forgot_a_stop = self.at_stops.keys().next_back().copied() > self.store.newest();
+        let forgot_a_stop = self.at_stops.keys().next_back().copied() > self.site.store.newest();
         for node in &rollout.nodes {
             let seen = match node.phase() {
                 // The store was restored, and the node may be anywhere in a later stop.
@@ -1111,15 +714,17 @@ impl<'a> Simulation<'a> {
             };
             if !seen.is_empty() {
                 let seen = format!("{} is {:?}, but: {}", node.name, node.phase(), seen.join("; "));
-                self.invariants.broken(Invariant::EndIsTrue, seen);
+                self.site.invariants.broken(Invariant::EndIsTrue, seen);
             }
         }
         if self.operator.undoes && rollout.phase() == v1::RolloutPhase::Raised {
             // The last stop has no workers, so look at every node.
-            let mut left = undo::leftovers(&self.twin.world());
-            left.extend(self.nodes.keys().flat_map(|node| self.why_not_raised(node, rollout.plan.as_ref())));
+            let mut left = undo::leftovers(&self.site.twin.world());
+            left.extend(
+                self.site.nodes.keys().flat_map(|node| self.why_not_raised(node, rollout.plan.as_ref())),
+            );
             if !left.is_empty() {
-                self.invariants.broken(Invariant::EndIsTrue, format!("the undo has left {left:?}"));
+                self.site.invariants.broken(Invariant::EndIsTrue, format!("the undo has left {left:?}"));
             }
         }
         // Check that Liftlock's marks are gone. This check is skipped during an API outage,
@@ -1127,17 +732,17 @@ impl<'a> Simulation<'a> {
         let marked = self.still_marked();
         if !marked.is_empty() {
             let seen = format!("the rollout has ended, but has left these behind: {marked:?}");
-            self.invariants.broken(Invariant::EndIsTrue, seen);
+            self.site.invariants.broken(Invariant::EndIsTrue, seen);
         }
-        let leases = self.store.leases();
+        let leases = self.site.store.leases();
         if !leases.is_empty() {
-            self.invariants.broken(Invariant::EndIsTrue, format!("leases are left: {leases:?}"));
+            self.site.invariants.broken(Invariant::EndIsTrue, format!("leases are left: {leases:?}"));
         }
-        for (name, node) in &self.nodes {
+        for (name, node) in &self.site.nodes {
             let open = node.disk.open_journals();
             if !open.is_empty() && node.process.is_some() {
                 let seen = format!("{name} keeps journals open: {}", open.join(", "));
-                self.invariants.broken(Invariant::EndIsTrue, seen);
+                self.site.invariants.broken(Invariant::EndIsTrue, seen);
             }
         }
     }
@@ -1145,15 +750,17 @@ impl<'a> Simulation<'a> {
     /// Checks that every skipped node is back in its original state, and that the rollout reports
     /// the node as skipped.
     fn look_at_the_passed_over(&self, rollout: &v1::Rollout) {
-        for name in self.invariants.passed_over() {
+        for name in self.site.invariants.passed_over() {
             let entry = rollout.nodes.iter().find(|node| node.name == name);
             let is_reported = entry
                 .is_some_and(|node| node.phase() == v1::NodePhase::Quarantined && !node.failure.is_empty());
             if !is_reported {
-                self.invariants.broken(Invariant::PassedOver, format!("{name} was skipped without a report"));
+                self.site
+                    .invariants
+                    .broken(Invariant::PassedOver, format!("{name} was skipped without a report"));
             }
             let mut why =
-                if self.twin.world().api_is_up() { self.why_not_as_it_was(&name) } else { Vec::new() };
+                if self.site.twin.world().api_is_up() { self.why_not_as_it_was(&name) } else { Vec::new() };
             // Ignore differences in cluster-wide objects. These objects changed when the control
             // planes were upgraded. Rolling back a skipped worker does not restore them.
             why.retain(|why| {
@@ -1161,13 +768,13 @@ impl<'a> Simulation<'a> {
             });
             if !why.is_empty() {
                 let seen = format!("{name} was skipped, but: {}", why.join("; "));
-                self.invariants.broken(Invariant::PassedOver, seen);
+                self.site.invariants.broken(Invariant::PassedOver, seen);
             }
         }
     }
 
     fn still_marked(&self) -> Vec<String> {
-        let world = self.twin.world();
+        let world = self.site.twin.world();
         let nodes = world.cluster.nodes.iter();
         let tainted =
             nodes.clone().filter(|(_, node)| node.not_raised).map(|(name, _)| format!("the taint of {name}"));
@@ -1192,7 +799,7 @@ impl<'a> Simulation<'a> {
     /// Checks the final state of the node `name` in a rollout that replaces the node `old`. Returns
     /// a description of each problem.
     fn why_not_replaced(&self, name: &str, old: &str) -> Vec<String> {
-        let world = self.twin.world();
+        let world = self.site.twin.world();
         let mut why = Vec::new();
         let (there, member) = (world.cluster.nodes.get(name), |name: &str| {
             world.cluster.etcd_members.iter().any(|member| member == name)
@@ -1220,7 +827,7 @@ impl<'a> Simulation<'a> {
 
     fn why_not_raised(&self, name: &str, plan: Option<&v1::Plan>) -> Vec<String> {
         let target = plan.and_then(|plan| plan.to_version.parse().ok()).unwrap_or(TO);
-        let world = self.twin.world();
+        let world = self.site.twin.world();
         let mut why = Vec::new();
         let (Some(machine), Some(node)) = (world.machine(name), world.cluster.nodes.get(name)) else {
             return vec!["there is no such node".to_owned()];
@@ -1259,7 +866,7 @@ impl<'a> Simulation<'a> {
     }
 
     fn why_not_as_it_was(&self, name: &str) -> Vec<String> {
-        let at_stop = self.store.newest().and_then(|number| self.at_stops.get(&number));
+        let at_stop = self.site.store.newest().and_then(|number| self.at_stops.get(&number));
         let before = at_stop.map_or(&self.pictures, |at_stop| &at_stop.pictures).get(name);
         match (self.picture(name), before) {
             (Some(now), Some(before)) => now.differences(before),
@@ -1269,7 +876,7 @@ impl<'a> Simulation<'a> {
 
     /// The state of a node, except for Liftlock's taint, which is checked separately.
     fn picture(&self, name: &str) -> Option<Picture> {
-        let mut world = self.twin.world();
+        let mut world = self.site.twin.world();
         let mark = |world: &mut World, mark| {
             let node = world.cluster.nodes.get_mut(name);
             node.is_some_and(|node| std::mem::replace(&mut node.not_raised, mark))
@@ -1316,20 +923,4 @@ fn set_up_pools(world: &mut World, schedule: &Schedule) {
     world.cluster.add_pod("guarded", &blocked.node, |_| {});
     let budget = Budget { name: "guard".to_owned(), min_available: 1 };
     world.cluster.budgets.insert("guarded".to_owned(), budget);
-}
-
-impl ScheduledFault {
-    /// The time of the fault, if it has a fixed one.
-    fn at(&self) -> Option<Duration> {
-        match self {
-            Self::Ends { at: Moment::At(at), .. }
-            | Self::CoordinatorEnds { at: Commit::At(at), .. }
-            | Self::Outage { at, .. }
-            | Self::Reset { at, .. }
-            | Self::CoordinatorRestored { at, .. }
-            | Self::ClockSet { at, .. }
-            | Self::Order { at, .. } => Some(*at),
-            _ => None,
-        }
-    }
 }

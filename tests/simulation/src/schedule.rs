@@ -56,6 +56,15 @@ pub enum ScheduledFault {
         /// Which change fails: 1 means the first change on this node, 2 the second, and so on.
         nth: u64,
     },
+    /// The changes of a step fail until an operator removes the cause, so that the node fails.
+    StepFails {
+        /// The node's name.
+        node: String,
+        /// The step's name.
+        step: &'static str,
+        /// The first change of the step that fails, counted from 1.
+        nth: u64,
+    },
     /// A fault kills one of the agent's running commands.
     ChildDies {
         /// The node's name.
@@ -402,7 +411,7 @@ fn fault_in_undo_step(random: &mut Random, control_planes: &[String]) -> Option<
 }
 
 /// Draws a fault at a point within about `stops` upgrades of all nodes.
-fn fault(random: &mut Random, nodes: &[String], stops: u64) -> ScheduledFault {
+pub(super) fn fault(random: &mut Random, nodes: &[String], stops: u64) -> ScheduledFault {
     let node = random.one(nodes).cloned().unwrap_or_default();
     let span = START_SPAN + NODE_SPAN * u64::try_from(nodes.len()).unwrap_or(1);
     let at = random.time(0..span * stops);
@@ -478,6 +487,7 @@ impl ScheduledFault {
             Self::Ends { what: End::Agent | End::AgentOnly, .. } => "agent-killed",
             Self::Ends { .. } => "power-cut",
             Self::ChangeFails { .. } => "change-failed",
+            Self::StepFails { .. } => "step-failed",
             Self::ChildDies { .. } => "child-killed",
             Self::Outage { of, .. } => match of {
                 Outage::Disk(_) => "disk-full",

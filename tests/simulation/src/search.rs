@@ -16,12 +16,12 @@ use liftlock_identity::authority::Authority;
 use liftlock_identity::clock::SystemClock;
 use serde::Serialize;
 
-use super::lock;
 use super::points::every_point;
 use super::run::{Ended, Outcome, run};
 use super::sabotage::Sabotage;
 use super::schedule::Schedule;
 use super::violation::{Invariant, Violation};
+use super::{life, lock};
 
 /// Simulates rollouts with random faults.
 #[derive(Debug, Parser)]
@@ -41,6 +41,13 @@ struct Args {
     /// Interrupt one upgrade and one rollback at every possible point, not at random points.
     #[arg(long, conflicts_with_all = ["schedules", "seed", "sabotage"])]
     points: bool,
+    /// Simulate this many lives of a cluster, each with many operations, from --seed on. For one life,
+    /// the program prints its history.
+    #[arg(long, value_name = "N", conflicts_with_all = ["schedules", "points", "sabotage"])]
+    lives: Option<u64>,
+    /// With `--lives 1`, also print every lease, step and change.
+    #[arg(long, requires = "lives")]
+    verbose: bool,
     /// Inject this deliberate bug into Liftlock, to check that the simulation detects it.
     #[arg(long, value_name = "WHAT")]
     sabotage: Option<Sabotage>,
@@ -202,6 +209,20 @@ pub fn main() -> Result<ExitCode> {
     let args = Args::parse();
     let authority = authority()?;
     let jobs = args.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
+    if let Some(lives) = args.lives {
+        let first = args.seed.unwrap_or(1);
+        let tally =
+            life::simulate(first..first.saturating_add(lives), jobs, args.verbose, &authority, |lived| {
+                if lives == 1 && !args.json {
+                    println!("{}", lived.history.join("\n"));
+                }
+                if let Some(violation) = lived.violation.as_ref().filter(|_| !args.json) {
+                    println!("seed {}: {violation}", lived.seed);
+                }
+            });
+        println!("{}", serde_json::to_string(&tally)?);
+        return Ok(if tally.passed == tally.lives { ExitCode::SUCCESS } else { ExitCode::FAILURE });
+    }
     let (first, schedules) = match (args.seed, args.schedules) {
         (Some(seed), None) => (seed, 1),
         (seed, schedules) => (seed.unwrap_or(1), schedules.unwrap_or(SCHEDULES)),

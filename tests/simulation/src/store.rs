@@ -15,7 +15,8 @@ use super::lease_invariants::{RolloutState, Written};
 use super::lock;
 use super::schedule::{Commit, ScheduledFault};
 
-type Entries = BTreeMap<String, Vec<u8>>;
+/// The records of a store, by key.
+pub(super) type Entries = BTreeMap<String, Vec<u8>>;
 
 /// The coordinator's simulated store. Its data survives a crash of the coordinator. Clones share
 /// the data.
@@ -82,13 +83,17 @@ impl SimulatedStore {
     /// Restores the store to its state after commit number `copy`. Returns false if no copy of that
     /// state was saved.
     pub(super) fn put_back(&self, copy: u64) -> bool {
+        let entries = lock(&self.state).copies.get(&copy).cloned();
+        entries.map(|entries| self.replace(entries)).is_some()
+    }
+
+    /// Replaces all records.
+    pub(super) fn replace(&self, entries: Entries) {
         let mut state = lock(&self.state);
-        let Some(entries) = state.copies.get(&copy).cloned() else { return false };
         state.entries = entries;
         state.newest = state.newest_head();
         let records = state.entries.iter().map(|(key, value)| (key.as_str(), value.as_slice()));
         self.invariants.put_back(state.names(), state.written(records));
-        true
     }
 
     /// The number of the newest rollout.
@@ -243,7 +248,13 @@ impl Store for SimulatedStore {
         }
         state.commits = number;
         let leases_before = batch.writes().any(|(key, _)| key.contains("/node/")).then(|| state.leases());
-        state.entries.extend(batch.writes().map(|(key, value)| (key.to_owned(), value.to_vec())));
+        for (key, value) in batch.writes() {
+            if value.is_empty() {
+                state.entries.remove(key);
+            } else {
+                state.entries.insert(key.to_owned(), value.to_vec());
+            }
+        }
         let copies = |one: &ScheduledFault| matches!(one, ScheduledFault::CoordinatorRestored { copy, .. } if *copy == number);
         if state.faults.iter().any(copies) {
             let entries = state.entries.clone();

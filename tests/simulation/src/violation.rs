@@ -48,7 +48,7 @@ pub enum Invariant {
     /// node's earlier state.
     PassedOver,
     /// Violated if etcd loses its quorum when a control plane joins or leaves. Also violated if two
-    /// etcd members then have the same name.
+    /// etcd members then have the same name, or if Liftlock stops a member that the quorum needs.
     Quorum,
     /// Violated if a node leaves the cluster before its replacement is Ready.
     NewBeforeOld,
@@ -76,7 +76,7 @@ pub enum Invariant {
     Cordons,
     /// Violated if a drain evicts the last ready pod of an app while another pod is starting.
     LastPodStays,
-    /// Violated if a kubelet is newer than an API server during an undo.
+    /// Violated if the running programs break the version skew policy.
     Skew,
     /// Violated if a rollout waits for an operator's decision, although no fault justifies this.
     AsksNobody,
@@ -84,6 +84,19 @@ pub enum Invariant {
     Ends,
     /// Violated if the rollout reports the wrong final state for a node.
     EndIsTrue,
+    /// Violated if something that a person has set is lost without a rollback.
+    EditsStay,
+    /// Violated if a rollback loses what a person has set during the rollout, and has not named it.
+    RollbackKeepsEdits,
+    /// Violated if a rollout changes a node without a new backup, or if its rollback goes back to
+    /// a state from before the rollout's start.
+    OwnBackup,
+    /// Violated if a rollout is done, but work that the operator has asked for did not run in it.
+    WorkRan,
+    /// Violated if an undo takes the API servers to another version than they had before the upgrade.
+    UndoReturns,
+    /// Violated if the commands in Liftlock's hints lead to no end, although all faults are over.
+    HintsLeadOn,
     /// Violated if Liftlock's code panics.
     NoPanic,
 }
@@ -91,5 +104,12 @@ pub enum Invariant {
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}: {}", self.invariant, self.seen)
+    }
+}
+
+impl Invariant {
+    /// The violation of this invariant by the behaviour `seen`.
+    pub(super) fn broken(self, seen: impl Into<String>) -> Violation {
+        Violation { invariant: self, seen: seen.into() }
     }
 }

@@ -292,7 +292,11 @@ impl Schedule {
                 let replacement = name(old).zip(name(NEW)).map(|(old, with)| Replacement { old, with });
                 let mut accepted = policy.accepted;
                 accepted.extend(dead.then(|| "node-is-gone".to_owned()));
-                Policy { accepted, replacement, ..policy }
+                Policy {
+                    accepted,
+                    kind: replacement.map_or(PlanKind::Upgrade, PlanKind::Replacement),
+                    ..policy
+                }
             }
         }
     }

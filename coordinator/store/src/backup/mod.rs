@@ -14,7 +14,7 @@ mod settle;
 pub use file::Backup;
 pub use into_etcd::restore_into_etcd;
 pub use restore::{Restored, install_ca, restore};
-pub use settle::Stopped;
+pub use settle::{Stopped, settle};
 
 /// The reason why the coordinator cannot be backed up or restored.
 #[derive(Debug, thiserror::Error)]

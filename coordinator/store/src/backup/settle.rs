@@ -38,7 +38,7 @@ pub enum Stopped {
 ///
 /// Returns how the rollout was stopped, or `None` if no rollout was stopped. `now_ms` is in
 /// milliseconds since the Unix epoch.
-pub(super) fn settle(store: &dyn Store, now_ms: u64) -> Result<Option<Stopped>, StoreError> {
+pub fn settle(store: &dyn Store, now_ms: u64) -> Result<Option<Stopped>, StoreError> {
     let mut saved = Saved::load(store)?;
     let record = |kind, text: &str| HistoryRecord {
         at_ms: now_ms,

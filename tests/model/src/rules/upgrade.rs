@@ -105,6 +105,21 @@ impl State {
         }
     }
 
+    /// The output of `kubeadm upgrade diff`, which leaves etcd out.
+    pub fn diff(&self, target: &str) -> Result<String, String> {
+        let release = target.parse().map(Release).map_err(|error| format!("{error}"))?;
+        let mut lines = Vec::new();
+        for component in STATIC_PODS.into_iter().skip(1) {
+            let live = self.manifests.get(component).ok_or_else(|| format!("no manifest of {component}"))?;
+            let new = self.manifest(component, release);
+            if *live != new {
+                lines.push(format!("--- {}\n+++ new manifest\n@@ -1 +1 @@", manifest::path(component)));
+                lines.extend(diff_lines(live, &new));
+            }
+        }
+        Ok(lines.join("\n"))
+    }
+
     /// Fails if kubeadm needs the path of the CRI socket but cannot find it. kubeadm 1.34 and older
     /// need this path (`util/config/cluster.go`). They look for it in the Node's annotation and in
     /// the kubelet's instance configuration.
@@ -444,4 +459,20 @@ fn fatal(check: &str, why: &str) -> String {
         "[preflight] Some fatal errors occurred:\n\t[ERROR {check}]: {why}\n\
          [preflight] If you know what you are doing, you can make a check non-fatal with `--ignore-preflight-errors=...`"
     )
+}
+
+/// Returns the lines of a unified diff. The diff has a single hunk, which covers the whole file.
+/// All lines from the first difference to the last are marked as changed.
+fn diff_lines(live: &str, new: &str) -> Vec<String> {
+    let (live, new): (Vec<&str>, Vec<&str>) = (live.lines().collect(), new.lines().collect());
+    let same = |pair: &(&&str, &&str)| pair.0 == pair.1;
+    let before = live.iter().zip(&new).take_while(same).count();
+    let shorter = live.len().min(new.len()) - before;
+    let after = live.iter().rev().zip(new.iter().rev()).take(shorter).take_while(same).count();
+    let part =
+        |sign: char, lines: &[&str]| lines.iter().map(|line| format!("{sign}{line}")).collect::<Vec<_>>();
+    let (head, rest) = live.split_at(before);
+    let (gone, tail) = rest.split_at(rest.len() - after);
+    let brought = new.get(before..new.len() - after).unwrap_or_default();
+    [part(' ', head), part('-', gone), part('+', brought), part(' ', tail)].concat()
 }

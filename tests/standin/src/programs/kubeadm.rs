@@ -201,33 +201,8 @@ fn cluster(api: &Api) -> Result<Cluster> {
 /// Prints a unified diff for each manifest that differs. The diff contains the whole manifest.
 fn diff(call: &Call, own: Release, target: &str) -> Result<()> {
     let state = state(call, &Api::connect(&call.node)?, own)?;
-    for component in STATIC_PODS.into_iter().skip(1) {
-        let live = state.manifests.get(component).with_context(|| format!("no manifest of {component}"))?;
-        let new = state.manifest(component, Release(target.parse()?));
-        if *live != new {
-            out(format_args!(
-                "--- /etc/kubernetes/manifests/{component}.yaml\n+++ new manifest\n@@ -1 +1 @@"
-            ));
-            out(diff_lines(live, &new).join("\n"));
-        }
-    }
+    state.diff(target).map_err(anyhow::Error::msg)?.lines().for_each(out);
     Ok(())
-}
-
-/// Returns the lines of a unified diff. The diff has a single hunk, which covers the whole file.
-/// All lines from the first difference to the last are marked as changed.
-fn diff_lines(live: &str, new: &str) -> Vec<String> {
-    let (live, new): (Vec<&str>, Vec<&str>) = (live.lines().collect(), new.lines().collect());
-    let same = |pair: &(&&str, &&str)| pair.0 == pair.1;
-    let before = live.iter().zip(&new).take_while(same).count();
-    let shorter = live.len().min(new.len()) - before;
-    let after = live.iter().rev().zip(new.iter().rev()).take(shorter).take_while(same).count();
-    let part =
-        |sign: char, lines: &[&str]| lines.iter().map(|line| format!("{sign}{line}")).collect::<Vec<_>>();
-    let (head, rest) = live.split_at(before);
-    let (gone, tail) = rest.split_at(rest.len() - after);
-    let brought = &new[before..new.len() - after];
-    [part(' ', head), part('-', gone), part('+', brought), part(' ', tail)].concat()
 }
 
 /// Imitates `kubeadm init phase upload-certs`, but uploads only the certificate key, not the
