@@ -264,7 +264,7 @@ async fn refusal(host: &Host, node: &NodeName, role: Role) -> HostResult<Option<
 /// Returns kubeadm's `controlPlaneEndpoint`. If that is not set, returns the address of this
 /// control plane.
 async fn api_server(host: &Host) -> HostResult<String> {
-    #[derive(Deserialize)]
+    #[derive(Clone, Deserialize)]
     #[serde(rename_all = "camelCase")]
     struct ClusterConfiguration {
         #[serde(default)]

@@ -24,7 +24,7 @@ use crate::yaml;
 pub const NAME: &str = "the ConfigMap kubeadm-config";
 
 /// The operator's settings for the components of the control plane.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ClusterConfiguration {
     api_server: Component,
@@ -38,14 +38,14 @@ pub struct ClusterConfiguration {
     image_repository: Option<String>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 struct Etcd {
     local: Option<Component>,
     external: Option<Value>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Component {
     extra_args: ExtraArgs,
@@ -53,7 +53,7 @@ struct Component {
     data_dir: Option<String>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Addon {
     disabled: bool,
@@ -62,14 +62,14 @@ struct Addon {
 
 /// The extra flags of a component. In kubeadm's API v1beta3 and earlier, the flags are a map. In
 /// v1beta4 and later, they are a list of names and values.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Clone, Deserialize)]
 #[serde(untagged, expecting = "each entry of `extraArgs` needs a name and a value; put a number in quotes")]
 enum ExtraArgs {
     Map(BTreeMap<String, String>),
     List(Vec<ExtraArg>),
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Clone, Deserialize)]
 struct ExtraArg {
     name: String,
     value: String,
@@ -81,12 +81,12 @@ impl Default for ExtraArgs {
     }
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 struct ConfigMap {
     data: Data,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 struct Data {
     #[serde(rename = "ClusterConfiguration")]
     cluster_configuration: String,
@@ -94,7 +94,7 @@ struct Data {
 
 /// Parses the YAML configuration inside the `ConfigMap`. `T` declares the fields that the caller
 /// needs.
-pub fn parse<T: DeserializeOwned>(config_map: &str) -> HostResult<T> {
+pub fn parse<T: DeserializeOwned + Clone + 'static>(config_map: &str) -> HostResult<T> {
     let map: ConfigMap = yaml::parse(NAME, config_map.as_bytes())?;
     yaml::parse(&format!("ClusterConfiguration in {NAME}"), map.data.cluster_configuration.as_bytes())
 }

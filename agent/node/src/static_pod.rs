@@ -25,12 +25,12 @@ pub struct StaticPod {
     volumes: Value,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 struct Manifest {
     spec: Spec,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Spec {
     containers: Vec<Container>,
@@ -39,7 +39,7 @@ struct Spec {
     termination_grace_period_seconds: Option<i64>,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Container {
     name: String,

@@ -1,9 +1,26 @@
 //! Parses YAML written by people or by kubeadm. Every error message names the file and the position
 //! in it. The message is a single line, so that it can appear in plans, events and the log.
 
+use std::any::{Any, TypeId};
+use std::cell::RefCell;
+use std::collections::HashMap;
+
 use liftlock_agent_host::{HostError, HostResult};
 use serde::de::DeserializeOwned;
 use serde_saphyr::{DuplicateKeyPolicy, Error};
+
+/// The result for each type and text.
+type Results = HashMap<(TypeId, String), Box<dyn Any>>;
+
+thread_local! {
+    static RESULTS: RefCell<Option<Results>> = const { RefCell::new(None) };
+}
+
+/// Makes this thread parse each text only once, and forgets earlier results. Parsing is half the work
+/// of a simulation. A real agent does not call this, because it would keep secrets in memory.
+pub fn remember_results() {
+    RESULTS.set(Some(Results::new()));
+}
 
 /// Parses YAML from a file or from a Kubernetes object. `what` names the source in error messages,
 /// for example an absolute path or `the ConfigMap kubelet-config`.
@@ -11,7 +28,7 @@ use serde_saphyr::{DuplicateKeyPolicy, Error};
 /// # Errors
 ///
 /// If the content is not UTF-8 text, is not valid YAML, or cannot be deserialized as `T`.
-pub fn parse<T: DeserializeOwned>(what: &str, content: &[u8]) -> HostResult<T> {
+pub fn parse<T: DeserializeOwned + Clone + 'static>(what: &str, content: &[u8]) -> HostResult<T> {
     let malformed = |why: String| HostError::Malformed { what: format!("cannot parse {what}"), why };
     read(text(content).map_err(malformed)?).map_err(malformed)
 }
@@ -21,7 +38,15 @@ pub fn parse<T: DeserializeOwned>(what: &str, content: &[u8]) -> HostResult<T> {
 /// # Errors
 /// If the text is not valid YAML, or does not have the form of `T`. The error is one line and does
 /// not name the file.
-pub fn read<T: DeserializeOwned>(text: &str) -> Result<T, String> {
+pub fn read<T: DeserializeOwned + Clone + 'static>(text: &str) -> Result<T, String> {
+    RESULTS.with_borrow_mut(|results| {
+        let entry = results.as_mut().map(|results| results.entry((TypeId::of::<T>(), text.to_owned())));
+        let known = entry.map(|entry| entry.or_insert_with(|| Box::new(deserialize::<T>(text))));
+        known.and_then(|known| known.downcast_ref().cloned()).unwrap_or_else(|| deserialize(text))
+    })
+}
+
+fn deserialize<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins };
     serde_saphyr::from_str_with_options(text, options).map_err(|error| error_text(&error))
 }
@@ -99,7 +124,7 @@ mod tests {
 
     #[test]
     fn last_value_is_used_if_a_yaml_key_appears_twice() {
-        #[derive(serde::Deserialize)]
+        #[derive(Clone, serde::Deserialize)]
         #[serde(rename_all = "camelCase")]
         struct Settings {
             max_pods: u32,

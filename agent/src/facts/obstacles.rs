@@ -86,7 +86,7 @@ async fn stray_manifests(files: &dyn Files, folder: &Utf8Path) -> HostResult<Vec
 
 /// The name of the pod in a manifest. `None` if the file is not a pod.
 fn pod_of(yaml: &[u8]) -> Option<String> {
-    let pod: Value = serde_saphyr::from_str(std::str::from_utf8(yaml).ok()?).ok()?;
+    let pod: Value = liftlock_agent_node::yaml::read(std::str::from_utf8(yaml).ok()?).ok()?;
     let name = pod.pointer("/metadata/name")?.as_str()?;
     (pod.get("kind")?.as_str()? == "Pod").then(|| name.to_owned())
 }

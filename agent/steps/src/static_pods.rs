@@ -69,21 +69,21 @@ impl Manifest {
     /// describes another component. For example, a power cut can leave kubeadm's new manifest
     /// empty.
     pub(super) fn parse(component: &str, yaml: &[u8]) -> Option<Self> {
-        #[derive(Deserialize)]
+        #[derive(Clone, Deserialize)]
         struct Pod {
             kind: String,
             metadata: Metadata,
             spec: Spec,
         }
-        #[derive(Deserialize)]
+        #[derive(Clone, Deserialize)]
         struct Metadata {
             name: String,
         }
-        #[derive(Deserialize)]
+        #[derive(Clone, Deserialize)]
         struct Spec {
             containers: Vec<Container>,
         }
-        #[derive(Deserialize)]
+        #[derive(Clone, Deserialize)]
         struct Container {
             name: String,
             image: String,

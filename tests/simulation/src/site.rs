@@ -101,6 +101,7 @@ impl Site {
         authority: &Arc<Authority>,
         keep_log: bool,
     ) -> Self {
+        liftlock_agent_node::yaml::remember_results();
         let now = twin.world().now();
         let invariants = Invariants::new(schedule, keep_log, now);
         twin.world().watch(Arc::new(invariants.clone()));

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 /// The fields of kubeadm's `ClusterConfiguration` that select images, in API version v1beta2 and
 /// later. See `images.go` in kubeadm's source.
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct ClusterConfiguration {
     api_version: String,
@@ -29,7 +29,7 @@ struct ClusterConfiguration {
     etcd: Option<Etcd>,
 }
 
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Image {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -40,7 +40,7 @@ struct Image {
     tag: Option<String>,
 }
 
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 struct Etcd {
     #[serde(skip_serializing_if = "Option::is_none")]
     local: Option<Image>,
@@ -50,7 +50,7 @@ struct Etcd {
     external: Option<External>,
 }
 
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 struct External {
     endpoints: Vec<String>,
 }

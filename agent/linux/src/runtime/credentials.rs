@@ -33,12 +33,12 @@ struct Login {
     auth: String,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 struct Providers {
     providers: Vec<Provider>,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Provider {
     name: String,
@@ -48,7 +48,7 @@ struct Provider {
     env: Option<Vec<Variable>>,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 struct Variable {
     name: String,
     value: String,
