@@ -125,7 +125,8 @@ impl Drain {
     /// a worker skips this check. The coordinator has already done the same check during planning,
     /// using a control plane's facts.
     async fn require_another_node(&self, cx: &Context) -> Result<(), StepFailure> {
-        if self.allow_only_schedulable_node {
+        // The pods of a tainted node need no untainted one. The gate `drain-only-node` judges alike.
+        if self.allow_only_schedulable_node || retry_transient(cx, || cx.host.kube.node()).await?.tainted {
             return Ok(());
         }
         let takes_pods = |node: &NodeState| {

@@ -90,7 +90,8 @@ impl StepRunner for RestoreSchedulability {
     /// Cordons the node again if this step has uncordoned it. The node must be cordoned while the
     /// earlier steps are undone. The rollback uncordons the node later, when it undoes `drain`.
     async fn undo(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
-        if *pre == PreState::Bool(true) {
+        // A cordon that an operator has set since must stay theirs.
+        if *pre == PreState::Bool(true) && !retry_transient(cx, || cx.host.kube.node()).await?.unschedulable {
             retry_transient(cx, || async { cx.host.kube.cordon(&cx.permit()?, &cx.plan).await }).await?;
         }
         Ok(())

@@ -51,8 +51,8 @@ pub(super) enum Op {
     RestartRuntime,
     UpdateSystem,
     Reboot,
-    /// Replaces the whole operating system and restarts the machine. The new system has the newest
-    /// available packages. Only the folder [`redeploy::PERSISTENT`] survives.
+    /// Replaces the whole operating system and restarts the machine. The new system has the
+    /// version of the installed kubeadm. Only the folder [`redeploy::PERSISTENT`] survives.
     ReplaceSystem,
 }
 

@@ -335,6 +335,21 @@ impl Machine {
         Some(STATIC_PODS.into_iter().filter_map(wanted).collect())
     }
 
+    /// Writes the files that every system has.
+    pub(super) fn install_system(&mut self) {
+        let disk = &mut self.disk;
+        for folder in ["/run", "/var/cache/apt/archives", "/usr/bin"] {
+            disk.make_folder(folder.into(), 0o755);
+        }
+        for (path, content) in manifest::KUBELET_UNIT {
+            disk.put(path, content, 0o644);
+        }
+        disk.put("/proc/swaps", "Filename Type Size Used Priority\n", 0o444);
+        disk.put("/proc/meminfo", "MemTotal:       16777216 kB\n", 0o444);
+        disk.put("/sys/devices/system/cpu/online", "0-3\n", 0o444);
+        disk.put("/sys/fs/cgroup/cgroup.controllers", "cpu memory\n", 0o444);
+    }
+
     /// Sets a new boot id.
     pub(super) fn boot(&mut self) {
         let id = format!("{}-{}\n", self.name, self.starts);

@@ -54,11 +54,12 @@ pub(super) fn script(replacing: Replacing) -> Vec<Op> {
 
 /// Replaces a node's whole operating system. Only the folder [`PERSISTENT`] is kept.
 pub(super) fn replace(world: &mut World, node: &str) {
-    let version = world.offered.last().copied();
     let Some(machine) = world.machine_mut(node) else {
         return;
     };
+    let version = machine.unpacked("kubeadm");
     machine.disk.keep_only(PERSISTENT.into());
+    machine.install_system();
     machine.boot();
     for folder in ["/etc", "/var/lib", "/var/cache/apt/archives", "/usr/bin", "/usr/local/sbin"] {
         machine.disk.make_folder(folder.into(), 0o755);

@@ -608,16 +608,7 @@ fn blank(name: &str, version: KubernetesVersion) -> Machine {
     for package in ["kubeadm", "kubelet", "kubectl"] {
         machine.packages.insert(package.to_owned(), Package::held(version));
     }
-    let disk = &mut machine.disk;
-    for folder in ["/run", "/var/lib/liftlock", "/var/cache/apt/archives", "/usr/bin"] {
-        disk.make_folder(folder.into(), 0o755);
-    }
-    for (path, content) in crate::rules::manifest::KUBELET_UNIT {
-        disk.put(path, content, 0o644);
-    }
-    disk.put("/proc/swaps", "Filename Type Size Used Priority\n", 0o444);
-    disk.put("/proc/meminfo", "MemTotal:       16777216 kB\n", 0o444);
-    disk.put("/sys/devices/system/cpu/online", "0-3\n", 0o444);
-    disk.put("/sys/fs/cgroup/cgroup.controllers", "cpu memory\n", 0o444);
+    machine.install_system();
+    machine.disk.make_folder("/var/lib/liftlock".into(), 0o755);
     machine
 }

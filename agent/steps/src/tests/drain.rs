@@ -318,3 +318,19 @@ fn drained_node_counts_as_partly_drained_after_a_new_pod_arrives() {
     leased.twin.world().cluster.add_pod("late", "w1", |_| {});
     assert_eq!(leased.check(&drain_step()).unwrap(), Observed::Partial);
 }
+
+#[test]
+fn tainted_control_plane_is_drained_in_a_cluster_without_workers() {
+    let mut leased = Leased::new(&Twin::new(shape(3, 0)), "cp1", Role::FirstControlPlane);
+    assert_eq!(leased.carry(&with_policy(false, false)), End::Done);
+}
+
+// Invariant: NODE-4
+#[test]
+fn rollback_keeps_a_cordon_that_was_set_after_the_upgrade_of_the_node() {
+    let mut leased = Leased::new(&Twin::new(shape(1, 1)), "cp1", Role::FirstControlPlane);
+    leased.carry_all();
+    leased.twin.world().cordon_by_hand("cp1", true);
+    leased.unwind_from(leased.position("restore-schedulability")).unwrap();
+    assert!(leased.twin.world().cluster.nodes["cp1"].unschedulable);
+}
