@@ -173,7 +173,9 @@ impl State {
     }
 
     fn send_tidy(&mut self, number: u64, rollout: &Rollout, node: &NodeName) {
-        if self.sessions.first_time(node, Notice::Tidy { rollout: number }) {
+        // A restored store lacks the node's later rollouts, which may have failed.
+        let is_outdated = matches!((rollout.node(node), self.sessions.get(node)), (Some((_, NodeState::Raised { lease, .. })), Some(session)) if session.highest_token > lease.token);
+        if !is_outdated && self.sessions.first_time(node, Notice::Tidy { rollout: number }) {
             let plan_id = rollout.plan.id.to_string();
             self.send(node, ToAgent::TidyBackups(v1::TidyBackups { plan_id }));
         }

@@ -34,6 +34,8 @@ pub(super) struct Session {
     sent_notices: BTreeSet<Notice>,
     /// A lease that the node no longer holds. The coordinator ignores step reports for this lease.
     over: Option<FencingToken>,
+    /// The highest fencing token that the agent had seen when it connected.
+    pub(super) highest_token: FencingToken,
     pub(super) unanswered: Unanswered,
     /// The certificate with which the agent has connected. `None` in simulations.
     pub(super) certificate: Option<Peer>,
@@ -106,6 +108,7 @@ impl Sessions {
             outbox,
             sent_notices: BTreeSet::new(),
             over: None,
+            highest_token: FencingToken(hello.highest_token),
             unanswered: Unanswered::new(),
             certificate,
             signers: hello.signers.map(Into::into),

@@ -1424,6 +1424,8 @@ fn backups_are_not_pruned_until_the_rollout_has_succeeded() {
     assert!(agents.iter_mut().all(may_tidy));
     let mut back = coordinator.connect("cp1");
     assert!(may_tidy(&mut back), "a disconnected agent gets the message when it reconnects");
+    let mut ahead = coordinator.connect_with("cp1", 9, None).unwrap();
+    assert!(!may_tidy(&mut ahead), "the node has had a lease that a restored store does not know");
 }
 
 // Invariant: BACKUP-3

@@ -512,8 +512,8 @@ impl RolloutView {
         if self.waits_for == Some(Cause::Store) {
             return String::new();
         }
-        match self.phase {
-            RolloutPhase::Halted => self.advice_on_halt(),
+        let target = self.onward.last().map_or(&self.to_version, |stop| &stop.to_version);
+        match self.phase { RolloutPhase::Halted => self.advice_on_halt(),
             RolloutPhase::Paused => "`liftlock resume` continues the rollout.".to_owned(),
             RolloutPhase::Aborted | RolloutPhase::RolledBack if self.undo.is_some() => format!(
                 "The undo is not complete. `liftlock undo` continues it, and `liftlock apply {}` upgrades again.",
@@ -527,14 +527,12 @@ impl RolloutView {
                     .to_owned()
             }
             RolloutPhase::Aborted if self.is_raised() => {
-                let target = self.onward.last().map_or(&self.to_version, |stop| &stop.to_version);
-                format!(
-                    "The control planes run {}. `liftlock plan {target}` shows how to continue.",
+                format!("The control planes run {}. `liftlock plan {target}` shows how to continue.",
                     self.to_version
                 )
             }
             RolloutPhase::Aborted if self.etcd.is_some() && self.raised() > 0 => format!(
-                "At least {} of {} etcd members are upgraded. `liftlock plan VERSION` shows how to continue.",
+                "At least {} of {} etcd members are upgraded. `liftlock plan {target}` shows how to continue.",
                 self.raised(),
                 self.total()
             ),
@@ -548,8 +546,7 @@ impl RolloutView {
                 self.to_version
             ),
             RolloutPhase::RolledBack if self.membership.is_none() => format!(
-                "The changes of this rollout are undone. `liftlock plan {}` shows how to upgrade the nodes again.",
-                self.to_version
+                "The changes of this rollout are undone. `liftlock plan {target}` shows how to upgrade the nodes again."
             ),
             _ => String::new(),
         }

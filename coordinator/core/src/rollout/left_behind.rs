@@ -149,7 +149,7 @@ impl Rollout {
                 "the upgrade of etcd on {name} did not finish. Note: Liftlock sets `etcd.local.imageTag` in \
                  the ConfigMap kubeadm-config for this upgrade, and may not have reset it. Hint: To \
                  continue the upgrade of etcd and Kubernetes, run `liftlock apply {}`",
-                self.plan.to_version
+                self.target()
             )
         })
     }
