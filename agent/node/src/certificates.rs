@@ -21,9 +21,9 @@ const AUTHORITIES: [(&str, &[&str]); 3] = [
 /// The kubeconfigs whose client certificates are issued by the cluster's main CA (`ca.crt`).
 const KUBECONFIGS: [&str; 3] = ["admin", "controller-manager", "scheduler"];
 
-/// Whether kubeadm creates and renews the certificate with this name, such as `etcd/peer`.
-pub fn is_kubeadms(name: &str) -> bool {
-    AUTHORITIES.iter().any(|(_, made)| made.contains(&name))
+/// The names of the certificates that kubeadm creates and renews, such as `etcd/peer`.
+pub fn leaf_names() -> impl Iterator<Item = &'static str> {
+    AUTHORITIES.into_iter().flat_map(|(_, made)| made.iter().copied())
 }
 
 /// A certificate on this node.

@@ -24,6 +24,7 @@ use liftlock_proto::version::KubernetesVersion;
 use serde_json::Value;
 
 use super::api::{RETRY_INTERVAL, retry_transient};
+use super::written_objects::WrittenObjects;
 
 pub(super) struct ApplyAddons {
     pub(super) version: KubernetesVersion,
@@ -68,10 +69,10 @@ impl StepRunner for ApplyAddons {
             None => retry_transient(cx, || SavedObjects::keep(cx, &backup, &set)).await?,
         };
         let mut record = self.begin(cx, &set).await?;
-        let mut applied = Vec::new();
-        for manifest in &set.manifests {
-            applied.push(apply(cx, &set, manifest).await?);
-        }
+        look(cx, &backup, &earlier, false).await?;
+        let applied = apply_all(cx, &set).await;
+        look(cx, &backup, &earlier, true).await?;
+        let applied = applied?;
         for manifest in &set.manifests {
             wait_for(cx, &manifest.name).await?;
         }
@@ -94,10 +95,8 @@ impl StepRunner for ApplyAddons {
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::original(cx).await?;
         let Some(earlier) = SavedObjects::read(cx, &backup).await? else { return Ok(()) };
-        for one in &earlier.objects {
-            if let Some(object) = &one.object {
-                restore(cx, &one.name, object).await?;
-            }
+        for (name, object) in look(cx, &backup, &earlier, true).await? {
+            restore(cx, name, &object).await?;
         }
         for one in earlier.objects.iter().rev().filter(|one| one.object.is_none()) {
             delete(cx, &one.name, &[]).await?;
@@ -151,6 +150,34 @@ impl ApplyAddons {
         write(cx, &record).await?;
         Ok(record)
     }
+}
+
+/// Updates the record of the objects that existed before this step. Returns them as they were then,
+/// with an operator's later edits.
+async fn look<'a>(
+    cx: &Context,
+    backup: &Backup,
+    earlier: &'a SavedObjects,
+    is_at_rest: bool,
+) -> HostResult<Vec<(&'a ObjectName, Value)>> {
+    let (mut written, mut objects) = (WrittenObjects::read(cx, backup).await?, Vec::new());
+    for one in &earlier.objects {
+        let Some(saved) = &one.object else { continue };
+        let now = retry_transient(cx, || live(cx.host.objects.as_ref(), &one.name)).await?;
+        objects
+            .push((&one.name, now.map_or_else(|| saved.clone(), |now| written.note(&one.name, saved, &now))));
+    }
+    written.save(cx, backup, is_at_rest).await?;
+    Ok(objects)
+}
+
+/// Applies all objects and returns their uids.
+async fn apply_all(cx: &Context, set: &Set) -> Result<Vec<String>, StepFailure> {
+    let mut applied = Vec::new();
+    for manifest in &set.manifests {
+        applied.push(apply(cx, set, manifest).await?);
+    }
+    Ok(applied)
 }
 
 async fn write(cx: &Context, record: &Record) -> Result<(), StepFailure> {

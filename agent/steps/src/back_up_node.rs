@@ -21,6 +21,7 @@ use liftlock_proto::version::KubernetesVersion;
 use serde::{Deserialize, Serialize};
 
 use super::api::retry_transient;
+use super::written_files::WrittenFiles;
 use super::{kubeadm_addons, kubelet, late_edits, static_pods};
 
 /// The `ConfigMap`s that kubeadm writes. `kubelet-config` is not listed, because its name varies:
@@ -225,6 +226,7 @@ impl StepRunner for BackUpNode {
         index.snapshot = SnapshotFacts::read(&cx.host, &folder).await?.map(|facts| facts.digest());
         let json = installed.write(cx, &folder).await?;
         index.entries.push(Entry { path: packages::NAME.into(), digest: FileDigest::of(&json) });
+        WrittenFiles::start(cx, &folder).await?;
         Ok(index.write(cx, &folder).await?)
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use liftlock_agent_engine::context::{Context, TimeSpent};
 use liftlock_agent_engine::step::{Observed, PreState, StepFailure};
 use liftlock_agent_host::{HostError, HostResult};
-use liftlock_agent_node::backup::{Backup, KUBELET_FILES};
+use liftlock_agent_node::backup::Backup;
 use liftlock_agent_node::certificates;
 use liftlock_proto::version::KubernetesVersion;
 
@@ -19,7 +19,7 @@ use super::static_pods::OldContainers;
 use super::{
     controllers, etcd_detour, etcd_folders, etcd_witness, failed_etcd, heartbeat, kube_proxy_last,
     kubeadm_addons, kubelet, late_edits, missing_manifests, missing_mirror_pods, out_of_service, pull_images,
-    shortcuts, static_pods,
+    shortcuts, static_pods, written_files,
 };
 
 /// How long a control plane may take to become Ready after a power cut.
@@ -66,6 +66,7 @@ pub(super) async fn upgrade(
         let command = kube_proxy_last::defer(cx, version, command).await?;
         let command = pull_images::unless_pause_is_missing(cx, version, command).await;
         etcd_folders::require_kept_by_kubeadm(cx, &backup).await?;
+        kubeadm_addons::before_kubeadm(cx, &backup).await?;
         // The API server restarts as it leaves service. All its connections to etcd then take the
         // detour, and the old member has no client to wait for.
         let work = async {
@@ -80,6 +81,7 @@ pub(super) async fn upgrade(
     static_pods::wait_for_own_api_server(cx).await?;
     etcd_witness::verify(cx).await?;
     kube_proxy_last::replace(cx, version, command).await?;
+    kubeadm_addons::after_kubeadm(cx, &backup).await?;
     warn_of_old_certificates(cx).await?;
     Ok(Mark { version, seen: [].into() }.write(cx).await?)
 }
@@ -107,6 +109,10 @@ async fn run_kubeadm(
         let ended = shortcuts::taken_during(cx, pre, backup, command.run(cx)).await;
         if ended.is_err() && cx.permit().is_ok() {
             failed_etcd::restore_unless_it_starts(cx, backup).await?;
+            // Without an API server, the next attempt or the rollback looks at the add-ons.
+            if cx.host.kube.node().await.is_ok() {
+                kubeadm_addons::after_kubeadm(cx, backup).await?;
+            }
         }
         ended
     });
@@ -185,21 +191,8 @@ pub(super) async fn restore(cx: &Context, backup: &Backup) -> Result<(), StepFai
     kubeadm_addons::restore(cx, backup).await
 }
 
-/// Restores the files of the control plane and of the kubelet from the backup. Certificates and
-/// kubeconfigs are restored before the manifests, because the manifests start the programs that
-/// read these files. The manifest of etcd is restored before the manifest of the API server.
+/// Takes the plan's changes out of the files of the control plane and of the kubelet.
 pub(super) async fn restore_files(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
-    // Take all files in the backup, not only those in /etc/kubernetes, because certificates may be
-    // in another folder.
-    let (manifests, rest): (Vec<_>, Vec<_>) = backup
-        .files("/")
-        .filter(|(path, _)| !KUBELET_FILES.contains(&path.as_str()))
-        .partition(|(path, _)| path.starts_with("/etc/kubernetes/manifests/"));
     missing_manifests::wait_until_stopped(cx, &missing_manifests::find(cx, Some(backup)).await?).await?;
-    for (path, entry) in rest.into_iter().chain(manifests) {
-        if backup.restore_file(cx, &path, entry).await? {
-            cx.reporter.line(cx.step, &format!("restored {path} from the backup"));
-        }
-    }
-    kubelet::restore_files(cx, backup).await
+    written_files::take_back(cx, backup, |_| true).await
 }

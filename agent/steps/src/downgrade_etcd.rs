@@ -18,6 +18,7 @@ use liftlock_proto::etcd_release::EtcdRelease;
 
 use super::api::{RETRY_INTERVAL, retry_transient};
 use super::static_pods::{self, Manifest, path_of};
+use super::written_files::{self, Writer};
 use super::{etcd_witness, heartbeat, out_of_service};
 
 /// How long the members may take to convert their data. They look for this work every four seconds.
@@ -74,11 +75,7 @@ impl DowngradeEtcd {
 
 /// The newer etcd reads the earlier data, so this is possible at every point.
 async fn restore_member(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
-    let path = path_of("etcd");
-    let entry = backup.files(&path).find(|(found, _)| *found == path);
-    if let Some((_, entry)) = entry {
-        backup.restore_file(cx, &path, entry).await?;
-    }
+    written_files::take_back(cx, backup, |file| file == path_of("etcd")).await?;
     heartbeat::kept_during(cx, static_pods::settle(cx, Some(backup))).await
 }
 
@@ -102,7 +99,8 @@ impl StepRunner for DowngradeEtcd {
             etcd_witness::write(cx).await?;
             let (files, path) = (&cx.host.files, cx.host.layout.at(&path_of("etcd")));
             let manifest = downgrade::manifest(&files.read(&path).await?.unwrap_or_default(), self.release)?;
-            files.rewrite(&cx.permit()?, &path, manifest.as_bytes()).await?;
+            let write = async { files.rewrite(&cx.permit()?, &path, manifest.as_bytes()).await };
+            written_files::during(cx, &backup, Writer::Brief, |file| file == path_of("etcd"), write).await?;
         }
         let started = heartbeat::kept_during(cx, static_pods::settle(cx, Some(&backup))).await;
         if started.is_err() && cx.host.etcd.head().await.is_err() {

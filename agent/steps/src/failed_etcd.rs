@@ -7,14 +7,14 @@ use liftlock_agent_engine::context::Context;
 use liftlock_agent_engine::step::StepFailure;
 use liftlock_agent_node::backup::Backup;
 
-use super::missing_manifests;
 use super::static_pods::{self, path_of};
+use super::{missing_manifests, written_files};
 
 /// Call this after kubeadm has failed. If it restores etcd's manifest, it fails for good, because
 /// another attempt would stop the member again. Never returns to an earlier minor of etcd.
 pub(super) async fn restore_unless_it_starts(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     let (files, path) = (&cx.host.files, path_of("etcd"));
-    if !static_pods::is_replaced(cx, backup, &path).await?
+    if static_pods::kubeadms_copies(cx, Some(backup), "etcd").await?.is_empty()
         // The next attempt restores a missing manifest.
         || !missing_manifests::find(cx, Some(backup)).await?.is_empty()
         || static_pods::refuse_etcd_downgrade(cx, backup).await.is_err()
@@ -27,8 +27,8 @@ pub(super) async fn restore_unless_it_starts(cx: &Context, backup: &Backup) -> R
         return Ok(());
     };
     let Some(old) = missing_manifests::kubeadms_copy(cx, Some(backup), "etcd").await? else { return Ok(()) };
-    files.restore_file(&cx.permit()?, &old, &cx.host.layout.at(&path)).await?;
-    // kubeadm also removes its copy. A retry then looks for new edits of the manifest.
+    written_files::take_back(cx, backup, |file| file == path).await?;
+    // kubeadm also removes its copy when it restores a manifest.
     files.remove_file(&cx.permit()?, &old).await?;
     Err(StepFailure::Refused(format!(
         "the new etcd does not start on {0}, so the agent has restored its old manifest. Cause: {timeout}. \

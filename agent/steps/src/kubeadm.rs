@@ -9,11 +9,13 @@ use liftlock_agent_engine::step::{StepFailure, StepPolicy};
 use liftlock_agent_host::{HostError, HostResult, Limits, Replicas};
 use liftlock_agent_node::backup::Backup;
 use liftlock_agent_node::control_plane_folders;
+use liftlock_agent_node::protect::kubeadm_files;
 use liftlock_agent_node::protect::rules::{Program, Rules};
 use liftlock_proto::argv::{Argv, with_patches};
 
 use super::back_up_node::BackUpNode;
 use super::static_pods::{self, OldContainers};
+use super::written_files::{self, Writer};
 
 /// The time limits of a kubeadm command. `silence` is the longest allowed time without output. This
 /// limit is needed because kubeadm silently waits forever if `CoreDNS` never becomes ready.
@@ -119,13 +121,25 @@ impl Command {
     /// process and starts no new one. Paths with the protection class `sealed` are read-only for
     /// the command.
     async fn run_to_completion(&self, cx: &Context) -> HostResult<()> {
-        let bounds = Rules::load(&cx.host).await?.bounds(Program::Kubeadm, &cx.host.layout, LIMITS);
+        let (host, rules) = (&cx.host, Rules::load(&cx.host).await?);
+        let mut bounds = rules.bounds(Program::Kubeadm, &host.layout, LIMITS);
         // If the command is already running, use its actual command line. That line may have more
         // options than `self.argv`, such as `--patches`.
         let argv = cx.running(self.unit).await?.unwrap_or_else(|| self.argv.clone());
-        let ended = cx.run(self.unit, &argv, &bounds).await;
-        make_durable(cx).await?;
-        ended
+        // `kubeadm join` and `kubeadm reset` write the CAs too, and no backup takes their work back.
+        let upgrades = self.argv.get(1).is_some_and(|verb| verb == "upgrade");
+        if upgrades {
+            bounds.read_only.extend(kubeadm_files::others(host.files.as_ref(), &host.layout, &rules).await?);
+        }
+        let run = async {
+            let ended = cx.run(self.unit, &argv, &bounds).await;
+            make_durable(cx).await?;
+            ended
+        };
+        if upgrades && let Some(backup) = Backup::find(cx).await? {
+            return Box::pin(written_files::during(cx, &backup, Writer::Upgrade, |_| true, run)).await;
+        }
+        run.await
     }
 }
 

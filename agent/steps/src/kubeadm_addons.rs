@@ -8,10 +8,11 @@ use liftlock_agent_engine::context::Context;
 use liftlock_agent_engine::step::StepFailure;
 use liftlock_agent_host::HostResult;
 use liftlock_agent_host::objects::{ObjectName, Resource};
-use liftlock_agent_node::addons::difference::SERVER_SET_FIELDS;
+use liftlock_agent_node::addons::difference::{SERVER_SET_FIELDS, without_generated_fields};
 use liftlock_agent_node::backup::digest::FileDigest;
 use liftlock_agent_node::backup::index::Entry;
 use liftlock_agent_node::backup::{Backup, Folder, workloads};
+use liftlock_agent_node::edits::merge;
 use liftlock_agent_node::kubeadm_addons::{ADDONS, Addon, COREDNS, Installed, KUBE_PROXY};
 use liftlock_agent_node::yaml;
 use liftlock_proto::argv::{SKIP_PHASES_MIN_MINOR, without_addons, without_coredns_checks};
@@ -21,6 +22,10 @@ use serde_json::Value;
 use super::api::retry_transient;
 use super::kubeadm::Command;
 use super::mark::Mark;
+use super::written_objects::WrittenObjects;
+
+/// Where a workload names the add-on's image.
+const IMAGE: &str = "/spec/template/spec/containers/0/image";
 
 /// Copies the Deployment or `DaemonSet` of each add-on into a backup. The step `back-up-node`
 /// copies their `ConfigMap`s separately.
@@ -92,13 +97,61 @@ pub(super) async fn without_restored(
 /// Restores the add-ons that kubeadm has replaced since the backup. A rollback needs this for two
 /// reasons. First, kube-proxy must not be newer than an API server. Second, the older kubeadm
 /// refuses to run if the cluster's `CoreDNS` is newer than the version that this kubeadm installs.
+/// An operator's edits since the backup stay.
 pub(super) async fn restore(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
-    // Before 1.32, `kubeadm upgrade apply` cannot skip the add-ons. So when this command rolls the
-    // cluster back, it overwrites kube-proxy and `CoreDNS`. These add-ons then use the earlier
-    // images again, but have lost the operator's settings.
-    let written_again = Mark::read(cx).await?.is_some_and(|mark| {
-        Some(mark.version) == backup.index.cluster_version && mark.version.minor < SKIP_PHASES_MIN_MINOR
-    });
+    let replaced = look(cx, backup, true).await?;
+    for Replaced { resource, name, now, without_plan, .. } in
+        replaced.iter().filter(|one| one.now != one.without_plan)
+    {
+        let file = format!("{}-{}.json", name.kind, name.name);
+        backup.folder.keep_replaced(cx, &file, now.to_string().as_bytes()).await?;
+        replace(cx, resource, name, without_plan).await?;
+        if let Some(image) = image(without_plan) {
+            cx.reporter.line(cx.step, &format!("restored the {name} with its earlier image {image}"));
+        }
+    }
+    // The record must not compare later edits with what kubeadm had written.
+    if replaced.is_empty() { Ok(()) } else { look(cx, backup, true).await.map(drop) }
+}
+
+/// Records that kubeadm may write the add-ons from now on.
+pub(super) async fn before_kubeadm(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
+    look(cx, backup, false).await.map(drop)
+}
+
+/// Records what kubeadm has made of the add-ons. Then repeats an operator's edits of their workloads
+/// since the backup, for which kubeadm had no patches.
+pub(super) async fn after_kubeadm(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
+    for Replaced { resource, name, saved, now, without_plan } in look(cx, backup, true).await? {
+        let mut edited = merge::values(&saved, &without_plan, &now);
+        set_version(&mut edited, &now);
+        if image(&now).is_some() && edited != now {
+            replace(cx, &resource, &name, &edited).await?;
+            cx.reporter.remark(cx.step, &format!("the {name} keeps its edits since the backup"));
+        }
+    }
+    Ok(())
+}
+
+/// An object of an add-on that kubeadm has replaced, without the fields that the cluster generates.
+struct Replaced {
+    resource: Resource,
+    name: ObjectName,
+    /// The object in the backup.
+    saved: Value,
+    now: Value,
+    /// The object in the backup, with the operator's later edits.
+    without_plan: Value,
+}
+
+/// Updates the record of the add-ons. Returns their objects in the order in which a rollback writes them.
+async fn look(cx: &Context, backup: &Backup, is_at_rest: bool) -> Result<Vec<Replaced>, StepFailure> {
+    let (mut written, mut replaced) = (WrittenObjects::read(cx, backup).await?, Vec::new());
+    let was_at_rest = written.is_at_rest;
+    // When kubeadm rolls the cluster back, it overwrites `CoreDNS`, and before 1.32 also kube-proxy. These
+    // add-ons then use the earlier images again, but have lost the operator's settings.
+    let written_again =
+        Mark::read(cx).await?.is_some_and(|mark| Some(mark.version) == backup.index.cluster_version);
     // A change to another tool's add-on is that tool's own, unless kubeadm could not skip the add-on.
     let can_skip = backup.index.cluster_version.is_some_and(|old| old.minor >= SKIP_PHASES_MIN_MINOR);
     for addon in ADDONS {
@@ -109,28 +162,27 @@ pub(super) async fn restore(cx: &Context, backup: &Backup) -> Result<(), StepFai
             _ => retry_transient(cx, || addon.read(&cx.host)).await?,
         };
         let Some(now) = now else { continue };
-        let is_same = now.pointer("/spec/template") == before.pointer("/spec/template");
-        // Restore the add-on only if kubeadm has replaced it: either its images have changed, or
-        // the rollback has rewritten the add-ons. In all other cases, keep any differences from the
-        // backup, because an operator made them.
-        if is_same || (!written_again && images(&now) == images(&before)) {
-            continue;
+        let is_replaced = written_again || image(&now) != image(&before);
+        // If kubeadm has not come as far as this add-on, any change is an operator's.
+        written.is_at_rest = was_at_rest || !is_replaced;
+        // The workload comes last. After an interruption, it still shows that the restore must be repeated.
+        let mut objects = Vec::new();
+        let (resource, name) = addon.config_map();
+        if let Some(yaml) = backup.read(cx, &format!("configmaps/{}.yaml", addon.name)).await?
+            && let Some(found) = retry_transient(cx, || cx.host.objects.object(&resource, &name)).await?
+        {
+            objects.push((addon.config_map(), read_yaml(&name, &yaml)?, found));
         }
-        if let Some(yaml) = backup.read(cx, &format!("configmaps/{}.yaml", addon.name)).await? {
-            let (resource, name) = addon.config_map();
-            replace(cx, &resource, &name, &read_yaml(&name, &yaml)?).await?;
+        objects.push((addon.workload(), before, now));
+        for ((resource, name), saved, now) in objects {
+            let [saved, now] = [saved, now].map(without_generated_fields);
+            let mut without_plan = written.note(&name, &saved, &now);
+            set_version(&mut without_plan, &saved);
+            replaced.extend(is_replaced.then_some(Replaced { resource, name, saved, now, without_plan }));
         }
-        // Restore the `ConfigMap` first and the workload last. If the agent is interrupted between
-        // the two, the workload still has the newer images. The agent can then see from these
-        // images that it must repeat the restore.
-        let (resource, name) = addon.workload();
-        replace(cx, &resource, &name, &before).await?;
-        cx.reporter.line(
-            cx.step,
-            &format!("restored the {name} with its earlier image {}", images(&before).join(", ")),
-        );
     }
-    Ok(())
+    written.save(cx, backup, is_at_rest).await?;
+    Ok(replaced)
 }
 
 /// Replaces an object in the cluster with its copy from the backup. Does not create an object that
@@ -145,7 +197,13 @@ fn read_yaml(name: &ObjectName, content: &[u8]) -> HostResult<Value> {
     yaml::parse(&format!("the {name} in this node's backup"), content)
 }
 
-fn images(workload: &Value) -> Vec<&str> {
-    let containers = workload.pointer("/spec/template/spec/containers").and_then(Value::as_array);
-    containers.into_iter().flatten().filter_map(|container| container.get("image")?.as_str()).collect()
+fn image(workload: &Value) -> Option<&str> {
+    workload.pointer(IMAGE)?.as_str()
+}
+
+/// Gives a workload's image the tag that it has in `like`.
+fn set_version(workload: &mut Value, like: &Value) {
+    if let (Some(Value::String(own)), Some(other)) = (workload.pointer_mut(IMAGE), image(like)) {
+        *own = merge::image(own, other);
+    }
 }

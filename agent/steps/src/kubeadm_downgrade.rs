@@ -15,9 +15,8 @@ use super::controllers::LEADERS;
 use super::kubeadm::Command;
 use super::kubeadm_upgrade_apply::KubeadmUpgradeApply;
 use super::static_pods::{Manifest, path_of};
+use super::written_files::{self, Writer};
 use super::{control_plane, missing_manifests, out_of_service};
-
-pub(super) const NAME: &str = "kubeadm-downgrade";
 
 /// The step is checked and rolled back like an upgrade to the earlier version.
 pub(super) struct KubeadmDowngrade(pub(super) KubeadmUpgradeApply);
@@ -33,7 +32,7 @@ impl KubeadmDowngrade {
 
 /// The manifest at `path` with the image of `version`. `None` unless it is that of a newer
 /// controller manager or scheduler.
-pub(super) fn lowered(path: &str, manifest: &[u8], version: KubernetesVersion) -> Option<Vec<u8>> {
+fn lowered(path: &str, manifest: &[u8], version: KubernetesVersion) -> Option<Vec<u8>> {
     let component = LEADERS.into_iter().find(|component| path_of(component) == path)?;
     let image = Manifest::parse(component, manifest).filter(|found| found.version() > Some(version))?.image;
     Some(
@@ -56,14 +55,16 @@ impl StepRunner for KubeadmDowngrade {
     async fn run(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
         let (command, files) = (self.command(), &cx.host.files);
         if !command.is_there(cx).await? {
-            missing_manifests::restore(cx, Some(&Backup::require(cx).await?)).await?;
+            let backup = Backup::require(cx).await?;
+            missing_manifests::restore(cx, Some(&backup)).await?;
             out_of_service::send_clients_away(cx, &[]).await?;
             for path in LEADERS.map(path_of) {
                 let file = cx.host.layout.at(&path);
                 if let Some(manifest) =
                     lowered(&path, &files.read(&file).await?.unwrap_or_default(), self.0.version)
                 {
-                    files.rewrite(&cx.permit()?, &file, &manifest).await?;
+                    let write = async { files.rewrite(&cx.permit()?, &file, &manifest).await };
+                    written_files::during(cx, &backup, Writer::Brief, |file| file == path, write).await?;
                 }
             }
         }

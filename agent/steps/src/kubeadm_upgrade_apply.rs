@@ -122,12 +122,13 @@ impl StepRunner for KubeadmUpgradeApply {
             // Pass kubeadm the patches that contain the operator's edits. Without them, etcd would
             // briefly run with its default quota. If the database is larger than this quota, etcd
             // would raise an alarm, and the cluster would accept no more writes.
-            let patches = late_edits::existing(cx, &backup).await?;
+            let patches = late_edits::patches_for_rollback(cx, &backup).await?;
             let back = self.rollback_command(earlier).patched(patches.as_deref());
             let back = kubeadm_addons::without_restored(cx, &backup, earlier, back).await?;
             let back = pull_images::unless_pause_is_missing(cx, earlier, back).await;
             etcd_witness::write_for_rollback(cx).await?;
             let back = kubeadm_addons::skip_unowned(cx, earlier, back).await?;
+            kubeadm_addons::before_kubeadm(cx, &backup).await?;
             heartbeat::kept_during(cx, back.run(cx)).await?;
             control_plane::restore(cx, &backup).await?;
         }

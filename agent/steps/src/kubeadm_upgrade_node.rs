@@ -5,15 +5,12 @@
 //! to the wrong version. It could also report success although the node has no API server.
 //! tests/fixtures/real has a recording of such a false success.
 
-use std::collections::BTreeMap;
-
 use async_trait::async_trait;
 use liftlock_agent_engine::context::Context;
 use liftlock_agent_engine::step::{Observed, PreState, StepFailure, StepPolicy, StepRunner};
-use liftlock_agent_host::HostResult;
-use liftlock_agent_node::backup::digest::FileDigest;
-use liftlock_agent_node::backup::{Backup, KUBELET_FILES};
+use liftlock_agent_node::backup::Backup;
 use liftlock_agent_node::edits::KUBELET_CONFIGURATION;
+use liftlock_agent_node::yaml;
 use liftlock_proto::argv;
 use liftlock_proto::plan::Role;
 use liftlock_proto::version::KubernetesVersion;
@@ -100,29 +97,18 @@ impl StepRunner for ControlPlane {
 
 /// Runs `kubeadm upgrade node` on a worker. There, kubeadm rewrites only the kubelet's files,
 /// possibly with the same content. So the files do not show whether kubeadm has run, and the step
-/// records kubeadm's success in a [`Mark`] instead. The mark is valid as long as the files do not
-/// change. If there is no valid mark, the step runs kubeadm again. The second run takes less than a
-/// second and writes the same files.
+/// records kubeadm's success in a [`Mark`] instead. kubeadm runs again only if the kubelet's configuration
+/// is damaged, because it would overwrite an operator's repair.
 struct Worker(UpgradeNode);
 
 impl Worker {
-    async fn files(cx: &Context) -> HostResult<BTreeMap<String, String>> {
-        let mut seen = BTreeMap::new();
-        for path in KUBELET_FILES {
-            if let Some(digest) = FileDigest::of_file(&cx.host, &cx.host.layout.at(path)).await? {
-                seen.insert(path.to_owned(), digest.sha256);
-            }
-        }
-        Ok(seen)
-    }
-
     /// Checks that the kubelet's configuration is complete. A power cut can damage this file, and
     /// then the kubelet cannot start.
     async fn require_kubelet_configuration(cx: &Context) -> Result<(), StepFailure> {
         let path = cx.host.layout.at(KUBELET_CONFIGURATION);
         let yaml = cx.host.files.read(&path).await?.unwrap_or_default();
         let text = std::str::from_utf8(&yaml).unwrap_or_default();
-        let document: Value = serde_saphyr::from_str(text).unwrap_or_default();
+        let document: Value = yaml::read(text).unwrap_or_default();
         if document.get("kind").and_then(Value::as_str) == Some("KubeletConfiguration") {
             return Ok(());
         }
@@ -138,7 +124,7 @@ impl Worker {
 impl StepRunner for Worker {
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         let Some(mark) = Mark::read(cx).await? else { return Ok(Observed::Absent) };
-        let holds = mark.version == self.0.version && mark.seen == Self::files(cx).await?;
+        let holds = mark.version == self.0.version && Self::require_kubelet_configuration(cx).await.is_ok();
         Ok(if holds { Observed::Done } else { Observed::Partial })
     }
 
@@ -152,7 +138,7 @@ impl StepRunner for Worker {
         }
         command.run(cx).await?;
         Self::require_kubelet_configuration(cx).await?;
-        Ok(Mark { version: self.0.version, seen: Self::files(cx).await? }.write(cx).await?)
+        Ok(Mark { version: self.0.version, seen: [].into() }.write(cx).await?)
     }
 
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {

@@ -9,12 +9,13 @@ use liftlock_agent_host::{
 };
 use liftlock_agent_node::backup::digest::FileDigest;
 use liftlock_agent_node::backup::index::Entry;
-use liftlock_agent_node::backup::{Backup, Folder, KUBELET_FILES};
+use liftlock_agent_node::backup::{Backup, Folder};
 use liftlock_proto::argv;
 use liftlock_proto::version::KubernetesVersion;
 use serde::{Deserialize, Serialize};
 
 use super::api::retry_transient;
+use super::written_files;
 
 /// The limits for systemctl.
 pub(super) const LIMITS: Limits = Limits { time: Duration::from_mins(2), silence: Duration::from_mins(2) };
@@ -176,16 +177,7 @@ pub(super) async fn restore_node(cx: &Context, backup: &Backup) -> Result<(), St
     Ok(())
 }
 
+/// Takes the plan's changes out of the kubelet's files.
 pub(super) async fn restore_files(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
-    for path in KUBELET_FILES {
-        if let Some((_, entry)) = backup.files(path).find(|(found, _)| found == path) {
-            backup.restore_file(cx, path, entry).await?;
-            continue;
-        }
-        let path = cx.host.layout.at(path);
-        if cx.host.files.exists(&path).await? {
-            cx.host.files.remove_file(&cx.permit()?, &path).await?;
-        }
-    }
-    Ok(())
+    written_files::take_back(cx, backup, written_files::is_kubelets).await
 }

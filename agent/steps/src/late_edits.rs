@@ -6,63 +6,27 @@
 //! But the operator can change the files again before kubeadm starts. If the node's upgrade fails,
 //! days may pass until an operator retries it and kubeadm runs.
 
+use std::collections::BTreeMap;
+
 use camino::Utf8PathBuf;
 use liftlock_agent_engine::context::Context;
 use liftlock_agent_engine::step::StepFailure;
-use liftlock_agent_host::HostResult;
 use liftlock_agent_node::backup::digest::FileDigest;
-use liftlock_agent_node::backup::{Backup, PATCHES};
-use liftlock_agent_node::edits::{self, Edits, REWRITTEN, late_patches, not_kept};
+use liftlock_agent_node::backup::{Backup, LATE_PATCHES, PATCHES, WRITTEN_PREFIX};
+use liftlock_agent_node::edits::{self, Edits, REWRITTEN, not_kept, withdrawn};
 use liftlock_proto::v1::EditedFile;
 
 use super::api::retry_transient;
-use super::{kubeadm_downgrade, static_pods};
+use super::written_files::WrittenFiles;
 
-/// The folder with the patches for kubeadm; `None` if there are none.
-pub(super) async fn existing(cx: &Context, backup: &Backup) -> HostResult<Option<Utf8PathBuf>> {
-    let folder = backup.folder.path().join(PATCHES);
-    Ok((!cx.host.files.list(&folder).await?.is_empty()).then_some(folder))
-}
-
-/// Adds patches for the changes that an operator has made since the backup. Then returns the folder
-/// with all patches for kubeadm, or `None` if there are no patches. Call this right before kubeadm
-/// starts.
+/// The folder with the patches for all of the operator's settings, or `None` if there are none. Call
+/// this right before kubeadm starts.
+///
+/// If no patch can keep an edit since the backup, one lease fails and names it. To retry after that
+/// is to accept the loss.
 pub(super) async fn patches(cx: &Context, backup: &Backup) -> Result<Option<Utf8PathBuf>, StepFailure> {
-    let (files, folder) = (&cx.host.files, backup.folder.path().join(PATCHES));
-    let mut edited = Vec::new();
-    for path in REWRITTEN {
-        let Some((_, entry)) = backup.files(path).find(|(copied, _)| copied == path) else { continue };
-        // Skip the file if an earlier run of kubeadm has already rewritten it. That run has applied
-        // the file's patches.
-        if static_pods::is_replaced(cx, backup, path).await? {
-            continue;
-        }
-        let now = FileDigest::of_file(&cx.host, &cx.host.layout.at(path)).await?;
-        let found = if now.as_ref() == Some(&entry.digest) {
-            Some(Edits::default())
-        } else {
-            let copy = files.read(&backup.folder.copy_of(path)).await?.unwrap_or_default();
-            let kubeadm = cx.host.packages.binary_version("kubeadm").await?;
-            // The earlier image that the agent itself has set is no edit of an operator.
-            let lowered = kubeadm_downgrade::lowered(path, &copy, kubeadm);
-            let copy = lowered.filter(|_| cx.step == kubeadm_downgrade::NAME).unwrap_or(copy);
-            retry_transient(cx, || Edits::since(&cx.host, kubeadm, path, &copy)).await?
-        };
-        let Some(found) = found else { continue };
-        for name in late_patches(path) {
-            let target = folder.join(&name);
-            match found.patches.iter().find(|patch| patch.file_name() == name) {
-                Some(patch) => {
-                    files.create_dir(&cx.permit()?, &folder, 0o700).await?;
-                    files.write(&cx.permit()?, &target, patch.content().as_bytes(), 0o600).await?;
-                }
-                // No edit needs this patch now, so remove its file. An earlier attempt may have
-                // written the file for an edit that the operator has since undone.
-                None => files.remove_file(&cx.permit()?, &target).await?,
-            }
-        }
-        edited.extend(found.files);
-    }
+    let (folder, edited) = write_patches(cx, backup).await?;
+    let mut lost = Vec::new();
     for file in &edited {
         for edit in &file.edits {
             let text = format!(
@@ -72,9 +36,61 @@ pub(super) async fn patches(cx: &Context, backup: &Backup) -> Result<Option<Utf8
             );
             cx.reporter.remark(cx.step, &text);
         }
+        lost.extend(not_kept(file).map(|setting| format!("{setting} in {}", file.path)));
     }
-    refuse_new_losses(cx, &edited).await?;
-    Ok(existing(cx, backup).await?)
+    let (name, lease) = (format!("{WRITTEN_PREFIX}losses.json"), cx.lease.token().0);
+    let mut named_in: BTreeMap<String, u64> =
+        backup.folder.read_json(&cx.host, &name).await?.unwrap_or_default();
+    lost.retain(|setting| *named_in.entry(setting.clone()).or_insert(lease) == lease);
+    if !lost.is_empty() {
+        backup.folder.write_json(cx, &name, &named_in).await?;
+    }
+    refuse(cx, &lost).map(|()| folder)
+}
+
+/// Like [`patches`], but no edit is lost, because a rollback restores the files after kubeadm.
+pub(super) async fn patches_for_rollback(
+    cx: &Context,
+    backup: &Backup,
+) -> Result<Option<Utf8PathBuf>, StepFailure> {
+    Ok(write_patches(cx, backup).await?.0)
+}
+
+/// Returns the folder with the patches, and the edits since the backup. After such an edit, the
+/// patches get a new folder, because those of the backup must keep their checksums.
+async fn write_patches(
+    cx: &Context,
+    backup: &Backup,
+) -> Result<(Option<Utf8PathBuf>, Vec<EditedFile>), StepFailure> {
+    let (files, mut folder) = (&cx.host.files, backup.folder.path().join(PATCHES));
+    let mut patches = BTreeMap::new();
+    for name in files.list(&folder).await? {
+        patches.extend(files.read(&folder.join(&name)).await?.map(|content| (name, content)));
+    }
+    let (written, early, mut edited) =
+        (WrittenFiles::current(cx, backup).await?, patches.clone(), Vec::new());
+    for path in REWRITTEN {
+        let Some(copy) = backup.read(cx, &format!("files{path}")).await? else { continue };
+        let Some(now) = written.settings(path).map(str::as_bytes).filter(|now| *now != copy) else {
+            continue;
+        };
+        let kubeadm = cx.host.packages.binary_version("kubeadm").await?;
+        let found = retry_transient(cx, || Edits::since(&cx.host, kubeadm, path, &copy, now)).await?;
+        let Some(mut found) = found else { continue };
+        withdrawn::remove(&mut patches, &mut found, path, now);
+        patches.extend(found.patches.iter().map(|patch| (patch.file_name(), patch.content().into_bytes())));
+        edited.extend(found.files);
+    }
+    if patches != early {
+        folder.set_file_name(LATE_PATCHES);
+        for name in files.list(&folder).await? {
+            files.remove_file(&cx.permit()?, &folder.join(name)).await?;
+        }
+        for (name, content) in &patches {
+            backup.folder.keep(cx, LATE_PATCHES, name, content).await?;
+        }
+    }
+    Ok(((!patches.is_empty()).then_some(folder), edited))
 }
 
 /// Fails if kubeadm would overwrite an operator's new edit. An edit is new if it was made after the
@@ -97,6 +113,10 @@ pub(super) async fn refuse_new_losses(cx: &Context, edited: &[EditedFile]) -> Re
         let is_new = |setting: &String| before.is_none_or(|before| !before.lost.contains(setting));
         lost.extend(not_kept(file).filter(is_new).map(|setting| format!("{setting} in {}", file.path)));
     }
+    refuse(cx, &lost)
+}
+
+fn refuse(cx: &Context, lost: &[String]) -> Result<(), StepFailure> {
     if lost.is_empty() {
         return Ok(());
     }

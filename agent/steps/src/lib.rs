@@ -79,6 +79,8 @@ mod verify_node;
 mod verify_protected_paths;
 mod volumes;
 mod waiting;
+mod written_files;
+mod written_objects;
 
 use displaced::Displaced;
 use downgrade_addon::DowngradeAddon;

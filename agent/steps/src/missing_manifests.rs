@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use camino::Utf8PathBuf;
+use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_agent_engine::context::Context;
 use liftlock_agent_engine::step::StepFailure;
 use liftlock_agent_host::{HostError, HostResult};
@@ -16,7 +16,8 @@ use liftlock_agent_node::backup::Backup;
 
 use super::api::retry_transient;
 use super::kubelet;
-use super::static_pods::{Manifest, expected, kubeadm_backups, name_of, path_of, wait_until_none};
+use super::static_pods::{Manifest, expected, kubeadms_copies, name_of, path_of, wait_until_none};
+use super::written_files::{self, Writer};
 
 /// How long the agent waits for the kubelet to stop a static pod. The kubelet notices an invalid
 /// manifest within 20 s (`fileCheckFrequency`). The pod's containers then have 30 s to stop.
@@ -36,11 +37,20 @@ pub(super) async fn restore(cx: &Context, backup: Option<&Backup>) -> Result<boo
     wait_until_stopped(cx, &missing).await?;
     for (component, from) in missing.iter().zip(&copies) {
         let to = cx.host.layout.at(&path_of(component));
-        cx.host.files.restore_file(&cx.permit()?, from, &to).await?;
+        put_back(cx, backup, component, from).await?;
         cx.reporter
             .line(cx.step, &format!("{to} was missing or invalid, so the agent restored it from {from}"));
     }
     Ok(!missing.is_empty())
+}
+
+async fn put_back(cx: &Context, backup: Option<&Backup>, component: &str, from: &Utf8Path) -> HostResult<()> {
+    let path = path_of(component);
+    let write = async { cx.host.files.restore_file(&cx.permit()?, from, &cx.host.layout.at(&path)).await };
+    let Some(backup) = backup else { return write.await };
+    // An invalid manifest may be an operator's edit with a typing error.
+    backup.folder.keep_found(cx, &path).await?;
+    written_files::during(cx, backup, Writer::Brief, |file| file == path, write).await
 }
 
 /// The static pods that this node must have, but whose manifests are missing or invalid.
@@ -99,15 +109,10 @@ pub(super) async fn kubeadms_copy(
     backup: Option<&Backup>,
     component: &str,
 ) -> HostResult<Option<Utf8PathBuf>> {
-    let backups = cx.host.layout.backups();
-    for name in kubeadm_backups(cx).await?.iter().rev() {
-        let earlier = backup.is_some_and(|backup| backup.index.earlier_kubeadm_backups.contains(name));
-        if !earlier {
-            let path = backups.join(name).join(format!("{component}.yaml"));
-            let yaml = cx.host.files.read(&path).await?;
-            if yaml.is_some_and(|yaml| Manifest::parse(component, &yaml).is_some()) {
-                return Ok(Some(path));
-            }
+    for path in kubeadms_copies(cx, backup, component).await? {
+        let yaml = cx.host.files.read(&path).await?;
+        if yaml.is_some_and(|yaml| Manifest::parse(component, &yaml).is_some()) {
+            return Ok(Some(path));
         }
     }
     Ok(None)

@@ -14,7 +14,6 @@ use liftlock_agent_engine::context::{Context, TimeSpent};
 use liftlock_agent_engine::step::{Observed, PreState, StepFailure, StepRunner};
 use liftlock_agent_host::HostResult;
 use liftlock_agent_node::backup::Backup;
-use liftlock_agent_node::protect::repair;
 use liftlock_agent_node::redeploy::export;
 use liftlock_agent_node::redeploy::replacement::Replacement;
 use liftlock_agent_node::redeploy::store::Export;
@@ -24,7 +23,7 @@ use liftlock_proto::version::KubernetesVersion;
 
 use super::etcd_quorum_gate::EtcdQuorumGate;
 use super::mark::Mark;
-use super::{etcd_witness, kubelet};
+use super::{etcd_witness, kubelet, verify_protected_paths};
 
 pub(super) struct Redeploy {
     pub(super) version: KubernetesVersion,
@@ -180,9 +179,8 @@ impl Redeploy {
                 Some(_) if self.is_exported(cx, &replacement).await? => {}
                 _ => {
                     self.stop(cx).await?;
-                    // Files with the protection class `sealed` must keep their original content. If
-                    // any of them has changed, restore it before the export.
-                    repair::restore(cx).await?;
+                    // The new system could no longer tell that a `live` folder was replaced.
+                    verify_protected_paths::report(cx).await?;
                     let export = export::export(cx, &replacement).await?;
                     cx.reporter.line(
                         cx.step,

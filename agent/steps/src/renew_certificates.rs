@@ -1,7 +1,7 @@
 //! Renews the certificates of a control plane, and restarts the components that use them.
 //!
 //! kubeadm overwrites each key and certificate in place, and cannot renew a damaged one. So every
-//! attempt starts from the files in the backup, and a failed one ends with them.
+//! attempt first takes back what earlier ones have written, and a failed one does so at its end.
 
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ use super::api::retry_transient;
 use super::etcd_quorum_gate::EtcdQuorumGate;
 use super::mark::Mark;
 use super::static_pods::{self, OldContainers};
+use super::written_files::{self, Writer, WrittenFiles};
 use super::{etcd_witness, heartbeat, kubelet, out_of_service};
 
 /// How long a component may take to stop, unless it has settings for its shutdown.
@@ -94,28 +95,29 @@ async fn rewritten(cx: &Context) -> HostResult<Vec<Utf8PathBuf>> {
 async fn restore(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     cx.settle("kubeadm", &argv::kubeadm_renew_certificates(), &kubelet::LIMITS.into()).await?;
     let rewritten = rewritten(cx).await?;
-    for (path, entry) in backup.files("/").filter(|(path, _)| rewritten.iter().any(|one| one == path)) {
-        if backup.restore_file(cx, &path, entry).await? {
-            cx.reporter.remark(cx.step, &format!("restored {path} from the backup"));
-        }
-    }
-    Ok(())
+    written_files::take_back(cx, backup, |path| rewritten.iter().any(|one| one == path)).await
 }
 
 /// kubeadm skips a certificate without an error, so the files must show what it has done.
 async fn renew(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     let (files, layout) = (&cx.host.files, &cx.host.layout);
-    cx.run("kubeadm", &argv::kubeadm_renew_certificates(), &kubelet::LIMITS.into()).await?;
-    for path in rewritten(cx).await? {
-        files.make_durable(&layout.at(path.as_str())).await?;
-    }
+    let rewritten = rewritten(cx).await?;
+    let run = async {
+        let ended = cx.run("kubeadm", &argv::kubeadm_renew_certificates(), &kubelet::LIMITS.into()).await;
+        for path in &rewritten {
+            files.make_durable(&layout.at(path.as_str())).await?;
+        }
+        ended
+    };
+    written_files::during(cx, backup, Writer::Brief, |path| rewritten.iter().any(|one| one == path), run)
+        .await?;
+    let written = WrittenFiles::current(cx, backup).await?;
     let (mut is_any_new, mut skipped) = (false, Vec::new());
     for (path, missing_key) in leaf_files(&cx.host).await? {
-        let Some(old) = files.read(&backup.folder.copy_of(backed_up_as(cx, &path).await?.as_str())).await?
-        else {
+        let Some(old) = written.without_plan(backed_up_as(cx, &path).await?.as_str()) else {
             continue;
         };
-        if files.read(&layout.at(path.as_str())).await? == Some(old) {
+        if files.read(&layout.at(path.as_str())).await? == Some(old.into()) {
             skipped.push(missing_key.map_or_else(|| path.to_string(), |key| format!("{path} (no {key})")));
         } else {
             is_any_new = true;

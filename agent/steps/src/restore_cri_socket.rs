@@ -7,6 +7,7 @@ use liftlock_agent_engine::step::{Observed, PreState, StepFailure, StepRunner};
 use liftlock_agent_node::backup::Backup;
 
 use super::kubelet::{self, INSTANCE_CONFIGURATION};
+use super::written_files::{self, Writer};
 
 const FLAGS: &str = "/var/lib/kubelet/kubeadm-flags.env";
 const VARIABLE: &str = "KUBELET_KUBEADM_ARGS=\"";
@@ -22,19 +23,22 @@ impl StepRunner for RestoreCriSocket {
     }
 
     async fn run(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
-        Backup::require(cx).await?;
+        let backup = Backup::require(cx).await?;
         let (files, layout) = (&cx.host.files, &cx.host.layout);
         let socket = cx.host.runtime.endpoint().await?.url;
         kubelet::set_cri_socket(cx, &socket).await?;
-        let flags = files.read(&layout.at(FLAGS)).await?.unwrap_or_default();
-        if let Some((before, rest)) = String::from_utf8_lossy(&flags).split_once(VARIABLE)
-            && !rest.contains(FLAG)
-        {
-            let space = if rest.starts_with('"') { "" } else { " " };
-            let flags = format!("{before}{VARIABLE}{FLAG}={socket}{space}{rest}");
-            files.rewrite(&cx.permit()?, &layout.at(FLAGS), flags.as_bytes()).await?;
-        }
-        Ok(files.remove_file(&cx.permit()?, &layout.at(INSTANCE_CONFIGURATION)).await?)
+        let write = async {
+            let flags = files.read(&layout.at(FLAGS)).await?.unwrap_or_default();
+            if let Some((before, rest)) = String::from_utf8_lossy(&flags).split_once(VARIABLE)
+                && !rest.contains(FLAG)
+            {
+                let space = if rest.starts_with('"') { "" } else { " " };
+                let flags = format!("{before}{VARIABLE}{FLAG}={socket}{space}{rest}");
+                files.rewrite(&cx.permit()?, &layout.at(FLAGS), flags.as_bytes()).await?;
+            }
+            files.remove_file(&cx.permit()?, &layout.at(INSTANCE_CONFIGURATION)).await
+        };
+        Ok(written_files::during(cx, &backup, Writer::Brief, written_files::is_kubelets, write).await?)
     }
 
     /// The Node keeps its annotation, which the newer kubeadm ignores.

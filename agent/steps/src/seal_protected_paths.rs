@@ -1,9 +1,5 @@
 //! Records the state of the protected paths before the first change to the node. Also copies the
 //! small files in these paths.
-//!
-//! A rollback of this step compares the paths with the recorded state, and restores the files that
-//! the upgrade has changed. The files of the control plane and of the kubelet are restored by other
-//! steps, from the backup.
 
 use std::time::Duration;
 
@@ -16,7 +12,9 @@ use liftlock_agent_node::backup::digest::FileDigest;
 use liftlock_agent_node::backup::index::Entry;
 use liftlock_agent_node::protect::manifest::Manifest;
 use liftlock_agent_node::protect::rules::Rules;
-use liftlock_agent_node::protect::{copies, manifest, repair};
+use liftlock_agent_node::protect::{copies, manifest};
+
+use super::verify_protected_paths;
 
 pub(super) struct SealProtectedPaths;
 
@@ -50,10 +48,9 @@ impl StepRunner for SealProtectedPaths {
         Ok(index.write(cx, &folder).await?)
     }
 
-    /// Compares the protected paths with their recorded state, and restores the files that the
-    /// upgrade has changed.
+    /// Compares the protected paths with their recorded state, as the end of an upgrade does.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
-        repair::restore(cx).await
+        verify_protected_paths::report(cx).await
     }
 
     /// The engine retries this step. An attempt can fail if another program writes to a file while

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use camino::Utf8Path;
+use camino::Utf8PathBuf;
 use liftlock_agent_engine::context::{Context, TimeSpent};
 use liftlock_agent_engine::step::StepFailure;
 use liftlock_agent_host::{HostError, HostResult, RunningContainer};
@@ -193,19 +193,23 @@ pub(super) async fn kubeadm_backups(cx: &Context) -> HostResult<Vec<String>> {
     Ok(names)
 }
 
-/// Whether kubeadm has replaced the manifest at `path` since `backup` was made. The function looks
-/// for the old manifest in kubeadm's own backup folders. kubeadm moves the old manifest into such a
-/// folder when it writes the new one. If the upgrade fails, kubeadm moves the old manifest back.
-pub(super) async fn is_replaced(cx: &Context, backup: &Backup, path: &str) -> HostResult<bool> {
-    let name = Utf8Path::new(path).file_name().unwrap_or_default();
-    let mut folders = kubeadm_backups(cx).await?;
-    folders.retain(|folder| !backup.index.earlier_kubeadm_backups.contains(folder));
-    for folder in folders {
-        if cx.host.files.exists(&cx.host.layout.backups().join(folder).join(name)).await? {
-            return Ok(true);
+/// The manifests of `component` that kubeadm has replaced since `backup` was made, the newest first.
+/// kubeadm moves the old manifest into a folder of its own when it writes the new one. If the upgrade
+/// fails, kubeadm moves the old manifest back.
+pub(super) async fn kubeadms_copies(
+    cx: &Context,
+    backup: Option<&Backup>,
+    component: &str,
+) -> HostResult<Vec<Utf8PathBuf>> {
+    let mut copies = Vec::new();
+    for folder in kubeadm_backups(cx).await?.iter().rev() {
+        let is_earlier = backup.is_some_and(|backup| backup.index.earlier_kubeadm_backups.contains(folder));
+        let copy = cx.host.layout.backups().join(folder).join(format!("{component}.yaml"));
+        if !is_earlier && cx.host.files.exists(&copy).await? {
+            copies.push(copy);
         }
     }
-    Ok(false)
+    Ok(copies)
 }
 
 /// Describes each static pod that does not match its manifest, or whose version is not `version`.

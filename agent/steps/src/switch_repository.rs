@@ -14,7 +14,9 @@ use liftlock_agent_engine::context::{Context, TimeSpent};
 use liftlock_agent_engine::step::{Observed, PreState, StepFailure, StepPolicy, StepRunner};
 use liftlock_agent_host::HostResult;
 use liftlock_agent_node::backup::Backup;
-use liftlock_agent_node::packages::minor::{PerMinorSource, minors_of, per_minor_sources, switched_to_minor};
+use liftlock_agent_node::packages::minor::{
+    PerMinorSource, Project, minors_of, per_minor_sources, switched_back, switched_to_minor,
+};
 use liftlock_proto::version::KubernetesVersion;
 use serde::{Deserialize, Serialize};
 
@@ -66,11 +68,7 @@ impl StepRunner for SwitchRepository {
 
     async fn undo(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
         let Before { files, installed } = serde_json::from_value(pre.clone())?;
-        for (path, content) in &files {
-            if cx.host.files.read(path).await?.as_deref() != Some(content.as_bytes()) {
-                cx.host.files.rewrite(&cx.permit()?, path, content.as_bytes()).await?;
-            }
-        }
+        switch_back(cx, Project::Kubernetes, &files).await?;
         match installed {
             // Refresh the package lists only if they no longer offer the earlier version. If they
             // still offer it, the rollback of this step needs no network.
@@ -115,6 +113,24 @@ pub(super) async fn switch_to(cx: &Context, version: KubernetesVersion) -> Resul
         cx.node,
         minors.join(", ")
     )))
+}
+
+/// Gives each file the minor version that it had in its earlier content. An operator's edits stay,
+/// such as another mirror.
+pub(super) async fn switch_back(
+    cx: &Context,
+    project: Project,
+    earlier: &[(Utf8PathBuf, String)],
+) -> HostResult<()> {
+    for (path, before) in earlier {
+        let now = cx.host.files.read(path).await?.unwrap_or_default();
+        let now = String::from_utf8_lossy(&now);
+        let back = switched_back(project, before, &now);
+        if back != now {
+            cx.host.files.rewrite(&cx.permit()?, path, back.as_bytes()).await?;
+        }
+    }
+    Ok(())
 }
 
 async fn split(cx: &Context) -> HostResult<Vec<PerMinorSource>> {

@@ -12,6 +12,7 @@ use liftlock_agent_engine::context::{Context, TimeSpent};
 use liftlock_agent_engine::step::{Observed, PreState, StepFailure, StepPolicy, StepRunner};
 use liftlock_agent_host::{Build, HostError, HostResult};
 use liftlock_agent_node::backup::Backup;
+use liftlock_agent_node::packages::minor::Project;
 use liftlock_proto::argv;
 use liftlock_proto::maintenance::release_numbers;
 use liftlock_proto::message::without_hints;
@@ -22,7 +23,7 @@ use super::drain::Drain;
 use super::install_packages::RETRY;
 use super::mark::Mark;
 use super::runtime_package::{self, Target, service};
-use super::{etcd_witness, kubelet, out_of_service, static_pods};
+use super::{etcd_witness, kubelet, out_of_service, static_pods, switch_repository};
 
 /// How long a runtime may take to load its containers and images.
 const READY_WITHIN: Duration = Duration::from_mins(1);
@@ -135,9 +136,7 @@ impl UpgradeRuntime {
 }
 
 async fn go_back(cx: &Context, before: &Before) -> Result<(), StepFailure> {
-    for (path, content) in &before.sources {
-        cx.host.files.rewrite(&cx.permit()?, path, content.as_bytes()).await?;
-    }
+    switch_repository::switch_back(cx, Project::CriO, &before.sources).await?;
     start(cx, &before.build).await
 }
 

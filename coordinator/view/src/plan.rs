@@ -842,7 +842,7 @@ fn describe_agent_work(step: &Step) -> Option<String> {
             digest.get(..12).unwrap_or(digest)
         ),
         Step::VerifyProtectedPaths {} => {
-            "undoes forbidden changes to protected files. The step fails if a file cannot be restored".to_owned()
+            "reports changes to protected files, and fails if a data folder was replaced".to_owned()
         }
     })
 }

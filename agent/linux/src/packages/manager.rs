@@ -12,6 +12,7 @@ use liftlock_agent_host::{
     Bounds, Commands, Files, HostError, HostResult, Layout, Limits, Lines, RefreshErrors,
 };
 use liftlock_agent_node::packages::minor::{PerMinorSource, key_renewal, per_minor_sources};
+use liftlock_agent_node::protect::kubeadm_files;
 use liftlock_agent_node::protect::rules::{Program, Rules};
 use liftlock_proto::argv::{self, Argv};
 use liftlock_proto::packages::PackageManager;
@@ -208,7 +209,9 @@ impl Machine {
     /// configuration files.
     pub(super) async fn bounds(&self) -> HostResult<Bounds> {
         let rules = Rules::load_from(self.files.as_ref(), &self.layout).await?;
-        Ok(rules.bounds(Program::PackageManager, &self.layout, INSTALL))
+        let mut bounds = rules.bounds(Program::PackageManager, &self.layout, INSTALL);
+        bounds.read_only.extend(kubeadm_files::others(self.files.as_ref(), &self.layout, &rules).await?);
+        Ok(bounds)
     }
 
     /// Finds the node's package source files that point to a repository for a single Kubernetes

@@ -12,7 +12,9 @@
 //! patches/*.json       the operator's changes to files that kubeadm rewrites, as kubeadm patches
 //! protected.json       the state of the protected paths
 //! protected.pack       the contents of small sealed files
-//! found-<time>/…       files that were replaced when a sealed path was restored
+//! earlier/…            the earlier versions of protected files that have changed
+//! written-*.json       what the plan has written, so that a rollback takes back nothing else
+//! found-<time>/…       files as they were before the agent restored them
 //! index.json           size and SHA-256 of every file, with a checksum; written last
 //! addons.json          the objects that add-ons change, on the control plane that applies them
 //! closed               exists after a rollback: the next lease makes a new backup
@@ -60,16 +62,24 @@ pub const SNAPSHOT: &str = "etcd-snapshot.db";
 /// The name of the folder with patches for kubeadm.
 pub const PATCHES: &str = "patches";
 
+/// The folder that takes its place after an edit since the backup.
+pub const LATE_PATCHES: &str = "patches-late";
+
 const CLOSED: &str = "closed";
 
 /// The name of the backup file with copies of the Kubernetes objects that the add-ons may change.
 /// The agent writes this file after the backup's index, and before it applies the add-ons.
 pub const ADDONS: &str = "addons.json";
 
-/// The prefix of folder names such as `found-<time>`. If a protected file was modified, the agent
-/// saves the modified file in such a folder before it restores the original. The folders are inside
-/// the backup. They are created after the backup's index is written.
-pub const MODIFIED_FILES_PREFIX: &str = "found-";
+/// The folder with the earlier versions of protected files that have changed.
+pub const EARLIER: &str = "earlier";
+
+/// The prefix of the files that record what the plan has written.
+pub const WRITTEN_PREFIX: &str = "written-";
+
+/// The prefix of folder names such as `found-<time>`. The agent saves a file in such a folder before
+/// it restores an earlier version.
+const MODIFIED_FILES_PREFIX: &str = "found-";
 
 /// A backup folder. It may be incomplete.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -157,9 +167,37 @@ impl Folder {
         self.path.join("files").join(path.trim_start_matches('/'))
     }
 
+    /// Saves a version of the node's file `path` in a subfolder, and returns the path of the copy.
+    pub async fn keep(
+        &self,
+        cx: &Context,
+        subfolder: &str,
+        path: &str,
+        content: &[u8],
+    ) -> HostResult<Utf8PathBuf> {
+        let copy = self.path.join(subfolder).join(path.trim_start_matches('/'));
+        cx.host.files.create_dir(&cx.permit()?, copy.parent().unwrap_or(&self.path), 0o700).await?;
+        cx.host.files.write(&cx.permit()?, &copy, content, 0o600).await?;
+        Ok(copy)
+    }
+
+    /// Saves the node's file `path`, which the agent is about to replace, unless it is missing or empty.
+    pub async fn keep_found(&self, cx: &Context, path: &str) -> HostResult<()> {
+        let content = cx.host.files.read(&cx.host.layout.at(path)).await?.unwrap_or_default();
+        if content.is_empty() { Ok(()) } else { self.keep_replaced(cx, path, &content).await }
+    }
+
+    /// Saves, under `name`, something that the agent is about to replace.
+    pub async fn keep_replaced(&self, cx: &Context, name: &str, content: &[u8]) -> HostResult<()> {
+        let found = format!("{MODIFIED_FILES_PREFIX}{}", cx.host.clock.unix_ms() / 1000);
+        let copy = self.keep(cx, &found, name, content).await?;
+        cx.reporter.line(cx.step, &format!("saved {copy}"));
+        Ok(())
+    }
+
     /// Reads the JSON file `name` in the backup's folder. Returns `None` if the file does not
     /// exist.
-    async fn read_json<T: DeserializeOwned>(&self, host: &Host, name: &str) -> HostResult<Option<T>> {
+    pub async fn read_json<T: DeserializeOwned>(&self, host: &Host, name: &str) -> HostResult<Option<T>> {
         let path = self.path.join(name);
         let json = host.files.read(&path).await?;
         let parsed = json.map(|json| serde_json::from_slice(&json)).transpose();
@@ -168,7 +206,7 @@ impl Folder {
 
     /// Writes `value` as JSON to the file `name` in the backup folder. Returns the bytes that were
     /// written.
-    async fn write_json(&self, cx: &Context, name: &str, value: &impl Serialize) -> HostResult<Vec<u8>> {
+    pub async fn write_json(&self, cx: &Context, name: &str, value: &impl Serialize) -> HostResult<Vec<u8>> {
         let path = self.path.join(name);
         let json = serde_json::to_vec_pretty(value).map_err(|error| malformed(&path, error.to_string()))?;
         cx.host.files.write(&cx.permit()?, &path, &json, 0o600).await?;
@@ -269,9 +307,8 @@ impl Backup {
         })
     }
 
-    /// Reads a file that the agent generated for the backup, such as `node.json`. Do not use this
-    /// function for files that were copied from the node. Returns `None` if the backup does not
-    /// contain the file.
+    /// Reads a file of the backup, such as `node.json` or `files/etc/kubernetes/admin.conf`. Returns
+    /// `None` if the index does not list it.
     pub async fn read(&self, cx: &Context, path: &str) -> Result<Option<Vec<u8>>, StepFailure> {
         let Some(entry) = self.index.entries.iter().find(|entry| entry.path == path) else { return Ok(None) };
         let file = self.folder.path.join(path);
@@ -283,24 +320,6 @@ impl Backup {
             "the backup file {file} is damaged (wrong checksum), so the agent cannot restore from it. \
              Hint: Restore its data by hand from another source"
         )))
-    }
-
-    /// Restores a file from the backup if the file on the node is different or missing. Returns
-    /// whether it was restored.
-    pub async fn restore_file(&self, cx: &Context, path: &str, entry: &Entry) -> Result<bool, StepFailure> {
-        let target = cx.host.layout.at(path);
-        if FileDigest::of_file(&cx.host, &target).await?.as_ref() == Some(&entry.digest) {
-            return Ok(false);
-        }
-        let copy = self.folder.path.join(&entry.path);
-        if FileDigest::of_file(&cx.host, &copy).await?.as_ref() != Some(&entry.digest) {
-            return Err(StepFailure::Unproven(format!(
-                "cannot restore {target}, because its copy {copy} in the backup is damaged. Hint: Restore \
-                 {target} by hand"
-            )));
-        }
-        cx.host.files.restore_file(&cx.permit()?, &copy, &target).await?;
-        Ok(true)
     }
 }
 

@@ -7,7 +7,7 @@ use super::digest::{FileDigest, SnapshotVerifier};
 use super::index::{self, Index};
 use super::inventory::Stored;
 use super::snapshot::{self, SnapshotFacts};
-use super::{ADDONS, CLOSED, Folder, MODIFIED_FILES_PREFIX, SNAPSHOT};
+use super::{ADDONS, CLOSED, EARLIER, Folder, LATE_PATCHES, MODIFIED_FILES_PREFIX, SNAPSHOT, WRITTEN_PREFIX};
 
 /// The result of reading a whole backup.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -67,10 +67,11 @@ impl Verdict {
     /// index lists it, or if it is one of Liftlock's own files, such as `addons.json`.
     async fn foreign(&mut self, host: &Host, folder: &Folder, index: &Index) -> HostResult<()> {
         let ours = [index::NAME, CLOSED, ADDONS, SNAPSHOT, snapshot::FACTS].map(Utf8PathBuf::from);
+        let later = [EARLIER, LATE_PATCHES, MODIFIED_FILES_PREFIX, WRITTEN_PREFIX];
         let files = host.files.files_below(folder.path()).await?;
         let named = |file: &Utf8PathBuf| {
             ours.contains(file)
-                || file.as_str().starts_with(MODIFIED_FILES_PREFIX)
+                || later.iter().any(|prefix| file.as_str().starts_with(prefix))
                 || index.entries.binary_search_by(|entry| entry.path.cmp(file)).is_ok()
         };
         let foreign = files.into_iter().filter(|file| !named(file));

@@ -20,8 +20,10 @@ pub mod diff;
 mod etcd;
 mod kubelet;
 mod masking;
+pub mod merge;
 mod pod;
 mod rewritten;
+pub mod withdrawn;
 use diff::Difference;
 pub use etcd::etcd_folder_refusal;
 pub use masking::without_passwords;
@@ -150,22 +152,21 @@ impl Edits {
         Ok(Some(edits))
     }
 
-    /// Finds an operator's changes to the file at `path`, by comparing the file with its earlier
+    /// Finds an operator's changes to the file at `path`, by comparing `edited` with the earlier
     /// content, `copy`. `path` must be one of [`REWRITTEN`]. `kubeadm` is the version of kubeadm
     /// that is about to overwrite the file.
     ///
-    /// The result includes patches that preserve the changes. [`late_patches`] returns the file
-    /// names of these patches.
+    /// The result includes patches that preserve the changes.
     ///
-    /// Returns `None` if the file is missing or damaged, for example after a power cut.
+    /// Returns `None` if `edited` is damaged.
     pub async fn since(
         host: &Host,
         kubeadm: KubernetesVersion,
         path: &str,
         copy: &[u8],
+        edited: &[u8],
     ) -> HostResult<Option<Self>> {
-        let text = host.files.read(&host.layout.at(path)).await?.unwrap_or_default();
-        let found = parse(path, &text).ok().filter(Value::is_object);
+        let found = parse(path, edited).ok().filter(Value::is_object);
         let Some(found) = found else { return Ok(None) };
         let copy = parse(path, copy)?;
         let mut compared = if path == KUBELET_CONFIGURATION {
@@ -175,7 +176,13 @@ impl Edits {
             })
         } else {
             let configured = ClusterConfiguration::read(host).await?.arguments(component(path));
-            pod::compare(component(path), &copy, &found, &configured)
+            let mut compared = pod::compare(component(path), &copy, &found, &configured);
+            // kubeadm itself writes a value that the operator has also put into kubeadm-config.
+            compared.edits.retain(|edit| {
+                edit.fate() == EditFate::Kept
+                    || !configured.contains(&(edit.setting.clone(), edit.value.clone()))
+            });
+            compared
         };
         if kubeadm.minor < FIRST_WITH_PATCHES {
             compared.patches.clear();
@@ -201,13 +208,6 @@ impl Edits {
 /// `kube-apiserver-late+strategic.json`. kubeadm still recognizes the component. It applies these
 /// patches after those without the suffix.
 const LATE: &str = "-late";
-
-/// The file names of all kubeadm patches that [`Edits::since`] can create for the file at `path`.
-pub fn late_patches(path: &str) -> [String; 3] {
-    let target = if path == KUBELET_CONFIGURATION { kubelet::TARGET } else { component(path) };
-    [PatchType::Json, PatchType::Merge, PatchType::Strategic]
-        .map(|kind| Patch { target: format!("{target}{LATE}"), kind, content: Value::Null }.file_name())
-}
 
 /// The component of a manifest: `kube-apiserver` for `…/kube-apiserver.yaml`.
 fn component(path: &str) -> &str {

@@ -98,6 +98,16 @@ pub fn switched_to_minor(files: &[PerMinorSource], minor: u16) -> Vec<PerMinorSo
     files.iter().filter_map(lead).collect()
 }
 
+/// Takes a switch of the minor version out of a package source file, and keeps all other edits.
+pub fn switched_back(project: Project, before: &str, now: &str) -> String {
+    let (were, are) = (minors(project, before), minors(project, now));
+    let switch = were
+        .difference(&are)
+        .max()
+        .and_then(|old| Some((*are.difference(&were).min_by_key(|new| new.abs_diff(*old))?, *old)));
+    switch.map_or_else(|| now.to_owned(), |(new, old)| replace_minor(project, now, new, old))
+}
+
 /// The command that fetches the key of Kubernetes' apt repository again. `None` unless apt's
 /// `output` complains about this key, and the node keeps the key in a file.
 pub fn key_renewal(files: &[PerMinorSource], output: &str) -> Option<String> {

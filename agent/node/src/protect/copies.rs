@@ -1,4 +1,4 @@
-//! Copies the protected files of the classes `sealed` and `managed`, so that they can be restored.
+//! Copies the protected files of the classes `sealed` and `managed`, for an operator who needs them back.
 //! All copies go into one file, `protected.pack`, so that a single sync makes them durable.
 //!
 //! The files with a node's identity and configuration are small enough to copy. A protected path
@@ -9,15 +9,15 @@ use std::collections::BTreeMap;
 
 use liftlock_agent_engine::context::Context;
 use liftlock_agent_engine::step::StepFailure;
-use liftlock_agent_host::trees::{Hash, Kind, Place};
-use liftlock_agent_host::{HostError, HostResult};
+use liftlock_agent_host::trees::{Kind, Place};
 
 use super::class::Class;
+use super::findings::Finding;
 use super::kubeadm_files;
-use super::manifest::{Manifest, Slice};
+use super::manifest::Manifest;
 use super::pack::Pack;
 use crate::backup::digest::FileDigest;
-use crate::backup::{Backup, Folder};
+use crate::backup::{Backup, EARLIER, Folder};
 
 /// The name of a file in the backup folder. It holds copies of the protected files that must not
 /// change (class `sealed`).
@@ -28,7 +28,7 @@ pub const NAME: &str = "protected.pack";
 pub const TREE_LIMIT: u64 = 16 << 20;
 
 /// The maximum total size of the copies of protected files, in bytes. The agent loads all copies
-/// into memory, even to restore a single file.
+/// into memory, even to unpack a single file.
 pub const LIMIT: u64 = 64 << 20;
 
 /// The disk space that must remain free after the protected files are copied, in bytes. etcd uses
@@ -78,28 +78,19 @@ pub async fn pack(cx: &Context, folder: &Folder, manifest: &mut Manifest) -> Res
     })
 }
 
-/// The content of `protected.pack`: the copies of protected files.
-pub struct Contents(Vec<u8>);
-
-impl Contents {
-    /// Reads the backup's copies of protected files into memory.
-    pub async fn open(cx: &Context, backup: &Backup) -> HostResult<Self> {
-        let path = backup.folder.path().join(NAME);
-        let bytes = cx.host.files.read(&path).await?.ok_or_else(|| HostError::Malformed {
-            what: "cannot restore the protected files".to_owned(),
-            why: format!("their backup {path} is missing. Hint: Restore the changed files by hand"),
-        })?;
-        Ok(Self(bytes))
+/// Writes the earlier content of each changed file below the backup's folder [`EARLIER`].
+pub async fn unpack(cx: &Context, backup: &Backup, findings: &[Finding]) -> Result<(), StepFailure> {
+    let pack = backup.read(cx, NAME).await?.unwrap_or_default();
+    let content = |finding: &Finding| {
+        let slice = finding.earlier?;
+        pack.get(usize::try_from(slice.offset).ok()?..)?.get(..usize::try_from(slice.length).ok()?)
+    };
+    for finding in findings {
+        if let Some(content) = content(finding) {
+            backup.folder.keep(cx, EARLIER, finding.path.as_str(), content).await?;
+        }
     }
-
-    /// Returns the saved copy of a protected file. `slice` gives the position of the copy. Returns
-    /// `None` if the copy is missing or its hash differs from `hash`.
-    pub fn get(&self, slice: Slice, hash: Hash) -> Option<Vec<u8>> {
-        let start = usize::try_from(slice.offset).ok()?;
-        let end = start.checked_add(usize::try_from(slice.length).ok()?)?;
-        let bytes = self.0.get(start..end)?;
-        (Hash::from(blake3::hash(bytes)) == hash).then(|| bytes.to_vec())
-    }
+    Ok(())
 }
 
 /// Chooses which protected paths the agent backs up.

@@ -2,11 +2,14 @@
 //! the certificate authorities, the key for service account tokens, the operator's static pods, and
 //! the configuration of a cloud provider.
 
-use camino::Utf8Path;
+use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_agent_host::trees::Name;
+use liftlock_agent_host::{Files, HostResult, Layout};
 
-use super::class::KUBERNETES;
-use crate::certificates::is_kubeadms;
+use super::class::{Class, KUBERNETES};
+use super::rules::Rules;
+use crate::certificates::leaf_names;
+use crate::{control_plane_folders, static_pod};
 
 const STATIC_PODS: [&str; 4] = ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"];
 const KUBECONFIGS: [&str; 6] =
@@ -15,21 +18,57 @@ const KUBECONFIGS: [&str; 6] =
 /// Whether kubeadm may change the file at `path`, which is relative to /etc/kubernetes.
 /// `certificates` is the folder with kubeadm's certificates.
 pub(super) fn owns(path: &Name, certificates: &Utf8Path) -> bool {
-    let Ok(path) = std::str::from_utf8(path.as_bytes()) else {
-        return false;
-    };
-    let one_of = |names: &[&str], extension: &str| {
-        path.strip_suffix(extension).is_some_and(|name| names.contains(&name))
-    };
-    if let Some(manifest) = path.strip_prefix("manifests/") {
-        return manifest.strip_suffix(".yaml").is_some_and(|name| STATIC_PODS.contains(&name));
+    let path = Utf8Path::new(KUBERNETES).join(path.to_string());
+    paths(certificates).any(|own| own == path)
+}
+
+fn paths(certificates: &Utf8Path) -> impl Iterator<Item = Utf8PathBuf> {
+    let leaves = leaf_names().flat_map(|name| ["crt", "key"].map(|kind| format!("{name}.{kind}")));
+    let kubeconfigs = KUBECONFIGS.map(|name| format!("{KUBERNETES}/{name}.conf"));
+    let rest = kubeconfigs.into_iter().chain(STATIC_PODS.map(static_pod::path));
+    leaves.map(|name| certificates.join(name)).chain(rest.map(Utf8PathBuf::from))
+}
+
+/// The absolute paths of kubeadm's certificates, kubeconfigs and manifests, as a backup names them.
+/// Each file comes before the manifest of the program that reads it, and etcd's manifest is the first.
+pub async fn all(files: &dyn Files, layout: &Layout) -> HostResult<Vec<Utf8PathBuf>> {
+    let certificates = control_plane_folders::certificates(files, layout).await?;
+    Ok(paths(&layout.on_node(&files.resolve(&layout.at(certificates.as_str())).await?)).collect())
+}
+
+/// What an upgrade has no reason to write in /etc/kubernetes, for a command's read-only paths.
+///
+/// The folder cannot be read-only as a whole: each exception would be a mount of its own, and kubeadm
+/// renames manifests from one subfolder to another. Hidden files stay writable, because the kubelet's
+/// package has one.
+pub async fn others(files: &dyn Files, layout: &Layout, rules: &Rules) -> HostResult<Vec<Utf8PathBuf>> {
+    if !rules.class_of(KUBERNETES.into()).is_some_and(Class::is_compared) {
+        return Ok(Vec::new());
     }
-    if let Ok(leaf) = Utf8Path::new(KUBERNETES).join(path).strip_prefix(certificates) {
-        let leaf = leaf.as_str();
-        let name = leaf.strip_suffix(".crt").or_else(|| leaf.strip_suffix(".key"));
-        return name.is_some_and(is_kubeadms);
+    let free = rules.iter().filter(|rule| !rule.class.is_compared() && rule.path.starts_with(KUBERNETES));
+    let free: Vec<_> = free.map(|rule| rule.path.clone()).collect();
+    let mut writable = Vec::new();
+    for path in [all(files, layout).await?, free].concat() {
+        let path = layout.at(path.as_str());
+        writable.extend([files.resolve(&path).await?, path]);
     }
-    one_of(&KUBECONFIGS, ".conf")
+    let (mut folders, mut others) = (vec![layout.at(KUBERNETES)], Vec::new());
+    while let Some(folder) = folders.pop() {
+        for name in files.list(&folder).await? {
+            let path = folder.join(&name);
+            // systemd would follow a link, and its target is not protected.
+            let is_plain = files.resolve(&path).await.is_ok_and(|target| target == path);
+            if !is_plain || name.starts_with('.') || writable.contains(&path) {
+                continue;
+            }
+            if writable.iter().any(|inner| inner.starts_with(&path)) {
+                folders.push(path);
+            } else {
+                others.push(path);
+            }
+        }
+    }
+    Ok(others)
 }
 
 #[cfg(test)]

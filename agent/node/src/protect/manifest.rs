@@ -145,7 +145,7 @@ impl Manifest {
 }
 
 /// Reads the current state of one protected path. The path's class decides how much is read.
-pub(super) async fn scan_path(
+pub(crate) async fn scan_path(
     host: &Host,
     rules: &Rules,
     path: &Utf8Path,

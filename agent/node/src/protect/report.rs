@@ -7,7 +7,7 @@ use liftlock_proto::name::NodeName;
 use liftlock_proto::v1;
 
 use super::class::Class;
-use super::findings::{Finding, RepairAction, find};
+use super::findings::{Finding, WHY_IT_HALTS, find};
 use super::manifest::{Manifest, Protected};
 use super::rules::{Rule, Rules};
 use crate::backup::inventory::{Inventory, Stored};
@@ -99,11 +99,8 @@ impl From<Finding> for v1::ProtectedPathFinding {
     fn from(finding: Finding) -> Self {
         Self {
             differences: finding.differences.iter().map(ToString::to_string).collect(),
-            curable: !matches!(finding.cure, RepairAction::None(_) | RepairAction::Left),
-            why_not: match finding.cure {
-                RepairAction::None(why) => why.to_owned(),
-                _ => String::new(),
-            },
+            curable: false,
+            why_not: if finding.halts { WHY_IT_HALTS.to_owned() } else { String::new() },
             path: finding.path.into_string(),
         }
     }

@@ -9,6 +9,7 @@
 //! The import writes the kubelet's kubeconfig just before the token. The kubelet cannot run without
 //! its kubeconfig, so it cannot start etcd while etcd's data is incomplete.
 
+use std::collections::BTreeSet;
 use std::mem::discriminant;
 
 use camino::{Utf8Path, Utf8PathBuf};
@@ -23,6 +24,8 @@ use super::store::{Export, exports};
 use super::{key, surviving_paths};
 use crate::file_trust::untrusted_reason;
 use crate::protect::compare::first_names;
+use crate::protect::manifest::scan_path;
+use crate::protect::rules::Rules;
 use crate::replaced_system::Record;
 
 /// The name of the file that stores the fencing token. The file is in the agent's state folder.
@@ -35,6 +38,9 @@ const JOURNALS: &str = "journal";
 /// path of a saved file. If the two file types differ, the import renames the existing file to
 /// `.NAME.liftlock-found`.
 const FOUND: &str = ".liftlock-found";
+
+/// The folder, inside the agent's state folder, for the image's own files in protected paths.
+const OF_THE_IMAGE: &str = "found-in-image";
 
 /// Proof that this node's operating system is freshly installed. A fresh system has no newer data
 /// that an import could overwrite.
@@ -268,6 +274,7 @@ impl Import<'_> {
                 self.host.trees.link(&self.by, &self.place(exported, path), first).await?;
             }
         }
+        self.move_files_of_the_image().await?;
         for exported in &self.index.trees {
             self.folders(exported).await?;
         }
@@ -309,6 +316,32 @@ impl Import<'_> {
             Err(error) if error.is_damage() => Err(damaged()),
             put => Ok(put?),
         }
+    }
+
+    /// Moves away the files that only the new system has in a `sealed` or `managed` path. Once the
+    /// node runs, they could no longer be told from an operator's new files.
+    async fn move_files_of_the_image(&self) -> HostResult<()> {
+        let (layout, rules) = (&self.host.layout, Rules::load(self.host).await?);
+        let store = layout.on_node(self.export.folder.parent().unwrap_or(&self.export.folder));
+        let exported = self.index.trees.iter().flat_map(|exported| {
+            exported.tree.entries().map(|(path, _)| Place { root: exported.path.clone(), path }.display())
+        });
+        let exported: BTreeSet<Utf8PathBuf> = exported.collect();
+        for rule in rules.iter().filter(|rule| rule.class.is_compared() && exported.contains(&rule.path)) {
+            for (name, entry) in scan_path(self.host, &rules, &rule.path, rule.class, None).await?.entries() {
+                let path = Place { root: rule.path.clone(), path: name.clone() }.display();
+                let stays = exported.contains(&path)
+                    || path.as_str().contains(FOUND)
+                    || self.index.kept.iter().chain([&store]).any(|kept| path.starts_with(kept));
+                if !stays && matches!(entry.kind, Kind::File { .. } | Kind::Link(_)) {
+                    let to = layout.state_dir.join(format!("{OF_THE_IMAGE}{path}"));
+                    let place = Place { root: layout.at(rule.path.as_str()), path: name };
+                    self.host.trees.set_aside(&self.by, &place, &to).await?;
+                    tracing::warn!(%path, %to, "moved a file of the new system out of a protected path");
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Restores the folders' metadata. This is needed because writing a file changes the

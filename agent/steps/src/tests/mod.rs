@@ -18,6 +18,7 @@ mod protection;
 mod recovery;
 mod redeploy;
 mod releases;
+mod repairs;
 mod run_hooks;
 mod shortcuts;
 mod sparing;

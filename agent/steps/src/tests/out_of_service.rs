@@ -157,6 +157,9 @@ fn api_server_that_knows_other_etcd_members_gets_no_detour_to_them() {
         &format!("{command}    - --etcd-servers=https://cp2:2379\n"),
     );
     leased.twin.settle(Duration::from_mins(1));
+    // No patch keeps this flag, so its loss must be accepted.
+    assert!(leased.fail(KUBEADM).contains("--etcd-servers"));
+    leased.lease_again(8);
     assert_eq!(leased.carry(&leased.step(KUBEADM)), End::Done);
     assert_eq!((leased.count("open the detour"), leased.count("open etcd's detour")), (1, 0));
 }

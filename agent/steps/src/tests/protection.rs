@@ -1,8 +1,10 @@
-//! Tests which changes to protected paths are undone, which are reported, and which are allowed.
+//! Tests which changes to protected paths halt the upgrade, which are reported, and which are allowed.
 
 use camino::Utf8Path;
 use liftlock_agent_engine::step::Observed;
 use liftlock_agent_node::protect::copies::TREE_LIMIT;
+use liftlock_agent_node::protect::kubeadm_files;
+use liftlock_agent_node::protect::rules::Rules;
 use liftlock_model::Twin;
 use liftlock_proto::plan::Role;
 use liftlock_proto::step::Step;
@@ -52,40 +54,21 @@ fn remove(leased: &Leased, path: &str) {
 }
 
 // Invariant: PROTECT-1
-/// Before the file is restored, its changed content is saved in the node's backup.
 #[test]
-fn changed_protected_file_is_restored() {
+fn changed_protected_file_stays_and_the_backup_has_its_earlier_version() {
     let mut leased = sealed();
-    let before = leased.picture();
-    put(&leased, NETWORK, "{\"name\": \"other\"}", 0o666);
-    put(&leased, "/etc/default/net.d/00-stray.conf", "{}", 0o644);
+    let earlier = [NETWORK, CA].map(|path| leased.read(path));
+    put(&leased, NETWORK, "{}", 0o666);
     put(&leased, CA, "another authority", 0o644);
+    put(&leased, "/etc/default/shop/small", "in a folder that is too large to copy", 0o640);
+    let changed = leased.picture();
     assert_eq!(verify(&mut leased), End::Done);
-    same(&leased, &before, "protected paths");
-    let backup = leased.backups().remove(0);
-    let found: Vec<String> = leased.meddle(|machine| {
-        let files = machine.disk.below(&backup).into_iter();
-        let found = files.filter(|(path, _)| path.as_str().contains("/found-"));
-        found.map(|(_, file)| String::from_utf8_lossy(&file.content).into_owned()).collect()
-    });
-    assert_eq!(found, ["{}", "{\"name\": \"other\"}", "another authority"]);
-    leased.reported(&format!("restored {NETWORK} (content changed, mode changed)"));
-    let report = leased
-        .log
-        .lines()
-        .into_iter()
-        .find(|line| line.contains("the agent has restored their earlier state"));
-    assert_contains_all(
-        &report.unwrap(),
-        &[
-            backup.as_str(),
-            "/found-",
-            "copy these versions back",
-            NETWORK,
-            "00-stray.conf (newly created)",
-            CA,
-        ],
-    );
+    same(&leased, &changed, "protected paths");
+    let folder = leased.backups().remove(0).join("earlier");
+    assert_eq!([NETWORK, CA].map(|path| leased.read(format!("{folder}{path}"))), earlier);
+    for part in [&format!("{NETWORK} (content changed, mode changed)"), CA, "shop/small", folder.as_str()] {
+        leased.reported(part);
+    }
 }
 
 // Invariant: PROTECT-1
@@ -109,33 +92,20 @@ fn changes_unrelated_to_the_upgrade_are_reported_but_not_undone() {
     assert!(!report.contains("/data"), "files in use must not be reported: {report}");
 }
 
-// Invariant: PROTECT-1
-/// The verification fails for a changed file that cannot be restored. It succeeds after the
-/// operator adds a rule that allows this file to change.
+// Invariant: PROTECT-5
 #[test]
-fn verification_fails_if_a_protected_file_cannot_be_restored() {
-    let mut leased = sealed();
-    put(&leased, "/etc/default/shop/small", "of another shop", 0o640);
-    put(&leased, "/etc/default/shop/new", "", 0o640);
-    put(&leased, NETWORK, "{}", 0o644);
-    let why = leased.fail("verify-protected-paths");
-    assert_contains_all(
-        &why,
-        &[
-            "/etc/default/shop/small (content changed). Cause: the agent has no copy",
-            "/etc/default/shop/new (newly created). Cause: the agent removes new files only",
-            "`liftlock retry w1`",
-        ],
-    );
-    assert!(!why.contains(NETWORK), "{why}");
-    let network = leased.read(NETWORK);
-    assert_eq!(network.as_deref(), Some("{\"name\": \"cbr0\"}"), "restorable files must be restored");
-    put(&leased, RULES, "except /etc/default/shop/small\nexcept /etc/default/shop/new\n", 0o644);
-    assert_eq!(verify(&mut leased), End::Done);
-    put(&leased, "/etc/default/shop/large", "less", 0o600);
-    assert_contains_all(&leased.fail("verify-protected-paths"), &["/etc/default/shop/large"]);
-    put(&leased, RULES, "live /etc/default/shop\n", 0o644);
-    assert_eq!(verify(&mut leased), End::Done);
+fn operators_files_beside_those_of_kubeadm_are_read_only_for_commands() {
+    let leased = Leased::new(&Twin::new(shape(1, 0)), "cp1", Role::FirstControlPlane);
+    for path in ["enc/enc.yaml", "manifests/vip.yaml", "manifests/.kubelet-keep", "tmp/x", "free/x"] {
+        put(&leased, &format!("/etc/kubernetes/{path}"), "", 0o600);
+    }
+    put(&leased, RULES, "except /etc/kubernetes/free\n", 0o644);
+    let host = leased.twin.host("cp1");
+    let others =
+        async { kubeadm_files::others(host.files.as_ref(), &host.layout, &Rules::load(&host).await?).await };
+    let mut others = leased.twin.drive(others).done().unwrap().unwrap();
+    others.sort();
+    assert_eq!(others, ["/etc/kubernetes/enc", "/etc/kubernetes/manifests/vip.yaml", CA]);
 }
 
 // Invariant: PROTECT-1
@@ -170,17 +140,6 @@ fn protected_log_may_grow_and_rotate_but_not_be_rewritten() {
     );
     remove(&leased, log);
     assert_contains_all(&leased.fail("verify-protected-paths"), &[&format!("{log} (deleted")]);
-}
-
-#[test]
-fn rollback_restores_a_protected_file_that_another_program_changed() {
-    let leased = worker();
-    let before = leased.picture();
-    let mut leased = leased.fork();
-    leased.carry_until("kubeadm-upgrade-node");
-    put(&leased, NETWORK, "{}", 0o644);
-    assert_eq!(leased.unwind_from(leased.position("install-kubeadm")), Ok(()));
-    same(&leased, &before, "protected paths");
 }
 
 #[test]
@@ -221,15 +180,13 @@ fn copies_of_protected_files_have_mode_0600_and_appear_in_the_backup_index() {
 }
 
 #[test]
-fn failure_explains_five_changed_paths_and_counts_the_others() {
+fn report_names_ten_changed_paths_and_counts_the_others() {
     let mut leased = sealed();
-    for number in 1..=7 {
+    for number in 10..22 {
         put(&leased, &format!("/etc/default/shop/new{number}"), "", 0o640);
     }
-    let why = leased.fail("verify-protected-paths");
-    assert_eq!(why.matches("(newly created)").count(), 5, "{why}");
-    assert_contains_all(&why, &["the agent's log lists 2 more", "`liftlock retry w1`"]);
-    leased.reported("/etc/default/shop/new7");
+    assert_eq!(verify(&mut leased), End::Done);
+    leased.reported("new19 (newly created) and 2 more");
 }
 
 // Invariant: PROTECT-1

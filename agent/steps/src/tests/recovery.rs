@@ -362,6 +362,7 @@ fn certificates_outside_the_default_folder_are_backed_up_and_restored() {
             let backup = Backup::require(&cx).await?;
             control_plane::restore_files(&cx, &backup).await
         };
+        leased.meddle(|machine| machine.disk.put(&certificate, "", 0o644));
         leased.twin.drive(put_back).done().unwrap().unwrap();
         assert_eq!(leased.read(&certificate).as_deref(), Some("made by init"), "{folder}");
     }

@@ -376,3 +376,20 @@ fn redeploy_fails_if_it_installs_the_wrong_kubelet_version() {
     leased.meddle(|machine| machine.packages.get_mut("kubelet").unwrap().version = old);
     leased.carry_all();
 }
+
+// Invariant: PROTECT-1
+#[test]
+fn redeploy_moves_away_the_files_of_the_image_and_keeps_those_of_the_operator() {
+    let (of_image, later) = ("/etc/cni/net.d/00-image.conf", "/root/notes");
+    let mut leased = worker();
+    leased.carry_until("redeploy");
+    leased.meddle(|machine| machine.disk.put(SETTINGS, "edited", 0o640));
+    assert!(leased.run(&leased.step("redeploy")).done().is_none());
+    leased.meddle(|machine| machine.disk.put(of_image, "{}", 0o644));
+    leased.restart(Meanwhile::StillRunning);
+    leased.meddle(|machine| machine.disk.put(later, "edited", 0o640));
+    leased.carry_all();
+    assert_eq!([SETTINGS, later].map(|path| leased.read(path).unwrap()), ["edited"; 2]);
+    assert_eq!(leased.read(of_image), None);
+    assert_eq!(leased.read(format!("/var/lib/liftlock/found-in-image{of_image}")).unwrap(), "{}");
+}

@@ -1,5 +1,5 @@
 //! Tests protected paths with real files. The tests record the state of these paths, make every
-//! kind of change to them, and then verify and restore them.
+//! kind of change to them, and then verify them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -161,23 +161,9 @@ fn seal_shop(node: &NodeTree) {
     put(&node.at("/etc/liftlock/protect.d/shop.conf"), b"/etc/default/shop\n", 0o644);
 }
 
-/// The test edits files in `/root`. The upgrade cannot write to this folder, so it cannot have
-/// caused these changes.
-#[tokio::test]
-async fn agent_does_not_revert_user_edits_in_folders_that_are_read_only_for_the_upgrade() {
-    let node = Sealed::new(|tree| put(&tree.at("/root/notes"), b"before", 0o600)).await;
-    fs::write(node.at("/root/notes"), "after").unwrap();
-    fs::write(node.at("/root/new"), "").unwrap();
-    assert!(node.is_as_sealed().await);
-    node.verify().await.unwrap();
-    assert_eq!(fs::read_to_string(node.at("/root/notes")).unwrap(), "after");
-    assert!(node.at("/root/new").exists());
-}
-
 // Invariant: PROTECT-1
-/// Restoring a file also restores its links, sparse regions, attributes and timestamps.
 #[tokio::test]
-async fn protected_files_are_restored_with_all_their_properties() {
+async fn every_kind_of_change_to_a_protected_file_is_reported_and_stays() {
     type Change = fn(&Sealed);
     let changes: [(&str, Change); 12] = [
         ("content", |node| {
@@ -220,70 +206,25 @@ async fn protected_files_are_restored_with_all_their_properties() {
             }
         }),
     ];
-    let node = Sealed::new(everything).await;
-    let before = node.picture();
-    assert!(node.is_as_sealed().await);
     for (what, change) in changes {
+        let node = Sealed::new(everything).await;
+        assert!(node.is_as_sealed().await);
         change(&node);
-        assert_ne!(node.picture(), before, "{what}");
+        let picture = node.picture();
         assert!(!node.is_as_sealed().await, "{what}");
         node.verify().await.unwrap_or_else(|why| panic!("{what}: {why}"));
-        assert!(node.is_as_sealed().await, "{what}");
-        let after = node.picture();
-        let differs: Vec<_> = after.iter().filter(|(path, is)| before.get(*path) != Some(is)).collect();
-        assert!(differs.is_empty() && after.len() == before.len(), "{what}: {differs:#?}");
+        assert!(node.output.0.lock().unwrap().concat().contains("as they are: /etc/default/cni"), "{what}");
+        assert!(node.picture() == picture, "{what}");
     }
 }
 
 #[tokio::test]
 #[ignore = "only root can change the owner of a file; .ci/run runs this test"]
-async fn protected_file_gets_its_original_owner_back() {
+async fn new_owner_of_a_protected_file_is_reported() {
     let node = Sealed::new(everything).await;
-    let (before, key) = (node.picture(), node.at("/etc/default/cni/root/.ssh/authorized_keys"));
-    std::os::unix::fs::chown(&key, Some(1), Some(1)).unwrap();
-    assert!(!node.is_as_sealed().await);
+    std::os::unix::fs::chown(node.at("/etc/default/shop/order"), Some(1), Some(1)).unwrap();
     node.verify().await.unwrap();
-    assert_eq!(node.picture(), before);
-}
-
-/// The file has two hard links, and the test replaces one of them. The backup has no copy of the
-/// file, but the other link still has the old content.
-#[tokio::test]
-async fn protected_file_is_restored_from_a_hard_link_that_still_has_the_old_content() {
-    let node = Sealed::new(|tree| {
-        seal_shop(tree);
-        put(&tree.at("/etc/default/shop/large"), &vec![1; 17 << 20], 0o600);
-        put(&tree.at("/etc/default/shop/a"), b"two names", 0o600);
-        fs::hard_link(tree.at("/etc/default/shop/a"), tree.at("/etc/default/shop/b")).unwrap();
-    })
-    .await;
-    let before = node.picture();
-    // Replace the file as a text editor does: write a new file and rename it. The other hard link
-    // keeps the old content.
-    put(&node.at("/etc/default/shop/new"), b"other", 0o600);
-    fs::rename(node.at("/etc/default/shop/new"), node.at("/etc/default/shop/a")).unwrap();
-    fs::set_permissions(node.at("/etc/default/shop/large"), fs::Permissions::from_mode(0o644)).unwrap();
-    node.verify().await.unwrap();
-    let after: BTreeMap<_, _> =
-        node.picture().into_iter().filter(|(path, _)| !path.ends_with("shop")).collect();
-    assert!(after.iter().all(|(path, is)| before[path] == *is), "{after:#?}");
-
-    fs::write(node.at("/etc/default/shop/large"), "less").unwrap();
-    fs::write(node.at("/etc/default/shop/stray"), "").unwrap();
-    let why = node.verify().await.unwrap_err();
-    assert!(
-        why.contains(
-            "/etc/default/shop/large (content changed, modification time changed). Cause: the agent has no \
-             copy, because the folder was too large"
-        ),
-        "{why}"
-    );
-    assert!(why.contains("/etc/default/shop/stray (newly created). Cause: "), "{why}");
-    assert_eq!(
-        fs::read_to_string(node.at("/etc/default/shop/large")).unwrap(),
-        "less",
-        "the file is left as it is"
-    );
+    assert!(node.output.0.lock().unwrap().concat().contains("/etc/default/shop/order (owner changed)"));
 }
 
 /// The folder has the protection class `live`: its contents may change, but the folder itself must

@@ -1,0 +1,280 @@
+//! Tests that a retry and a rollback keep what an operator has changed since the backup.
+
+use std::time::Duration;
+
+use futures::future::join;
+use liftlock_model::{Fault, Machine, Twin};
+use liftlock_proto::plan::Role;
+use liftlock_proto::step::Step;
+use serde_json::json;
+
+use super::harness::{End, Leased, assert_contains_all, shape};
+
+const KUBEADM: &str = "kubeadm-upgrade-apply";
+const KEYS: &str = "/etc/kubernetes/enc/enc.yaml";
+const API_SERVER: &str = "/etc/kubernetes/manifests/kube-apiserver.yaml";
+const KUBELET: &str = "/var/lib/kubelet/config.yaml";
+const CERTIFICATE: &str = "/etc/kubernetes/pki/apiserver.crt";
+const COMMAND: &str = "    - kube-apiserver\n";
+
+fn first() -> Leased {
+    Leased::new(&Twin::new(shape(1, 1)), "cp1", Role::FirstControlPlane)
+}
+
+fn put(leased: &Leased, path: &str, content: &str) {
+    leased.meddle(|machine| machine.disk.put(path, content, 0o600));
+}
+
+fn edit(leased: &Leased, path: &str, change: impl Fn(&str) -> String) {
+    let before = leased.read(path).unwrap();
+    assert_ne!(change(&before), before);
+    put(leased, path, &change(&before));
+}
+
+fn with_flag(manifest: &str) -> String {
+    manifest.replace(COMMAND, &format!("{COMMAND}    - --profiling=false\n"))
+}
+
+fn with_pods(configuration: &str) -> String {
+    format!("{configuration}maxPods: 250\n")
+}
+
+fn roll_back(leased: &Leased) {
+    assert_eq!(leased.unwind_from(leased.steps.len() - 1), Ok(()));
+}
+
+/// The node after kubeadm was killed right before `change`.
+fn halted(mut leased: Leased, step: &str, change: &str) -> Leased {
+    leased.carry_until(step);
+    leased.captured.insert(step.to_owned(), json!(null));
+    let mut nth = 0;
+    loop {
+        nth += 1;
+        let mut struck = leased.fork();
+        struck.twin.inject("cp1", nth, Fault::ChildDies);
+        let ended = struck.run(&struck.step(step)).done().unwrap();
+        if struck.twin.struck().unwrap().contains(change) {
+            assert!(ended.is_err());
+            struck.lease_again(8);
+            return struck;
+        }
+    }
+}
+
+fn half_upgraded(leased: Leased) -> Leased {
+    let leased = halted(leased, KUBEADM, "certificates of kube-scheduler");
+    assert_contains_all(&leased.read(API_SERVER).unwrap(), &[":v1.31.2"]);
+    leased
+}
+
+// Invariant: PROTECT-1
+#[test]
+fn retry_and_rollback_keep_the_operators_own_files() {
+    let edited = [KEYS, "/etc/kubernetes/pki/sa.key", "/etc/kubernetes/cloud.conf", "/etc/default/kubelet"];
+    let (new, gone) = ("/etc/kubernetes/audit.yaml", "/etc/kubernetes/manifests/proxy.yaml");
+    let leased = first();
+    for path in edited.into_iter().chain([gone]) {
+        put(&leased, path, "# old");
+    }
+    let mut leased = half_upgraded(leased);
+    for path in edited.into_iter().chain([new]) {
+        put(&leased, path, "# new");
+    }
+    leased.meddle(|machine| machine.disk.remove(gone.into()));
+    let back = leased.fork();
+    leased.carry_all();
+    roll_back(&back);
+    for leased in [leased, back] {
+        for path in edited.into_iter().chain([new]) {
+            assert_eq!(leased.read(path).unwrap(), "# new", "{path}");
+        }
+        assert_eq!(leased.read(gone), None);
+        leased.reported(&format!("{KEYS} (content changed"));
+    }
+}
+
+// Invariant: NODE-6
+#[test]
+fn retry_keeps_an_edit_of_a_manifest_that_kubeadm_had_already_replaced() {
+    let mut leased = half_upgraded(first());
+    edit(&leased, API_SERVER, with_flag);
+    leased.carry_all();
+    assert_contains_all(&leased.read(API_SERVER).unwrap(), &["--profiling=false", ":v1.31.2"]);
+}
+
+#[test]
+fn retry_does_not_bring_back_settings_that_the_operator_has_removed() {
+    let mut leased = first();
+    let etcd = "/etc/kubernetes/manifests/etcd.yaml";
+    let plain = [etcd, KUBELET].map(|path| (path, leased.read(path).unwrap()));
+    edit(&leased, etcd, |manifest| manifest.replace("    - etcd\n", "    - etcd\n    - --max-wals=9\n"));
+    edit(&leased, KUBELET, with_pods);
+    leased.carry_until(KUBEADM);
+    let upgraded = |mut leased: Leased| {
+        leased.carry_all();
+        [(etcd, "max-wals"), (KUBELET, "maxPods")]
+            .map(|(path, part)| leased.read(path).unwrap().contains(part))
+    };
+    assert_eq!(upgraded(leased.fork()), [true; 2]);
+    for (path, content) in plain {
+        put(&leased, path, &content);
+    }
+    assert_eq!(upgraded(leased), [false; 2]);
+}
+
+// Invariant: HOLD-7
+#[test]
+fn retry_names_a_repair_that_kubeadm_would_overwrite() {
+    let mut leased = half_upgraded(first());
+    leased.edit_manifest("kube-controller-manager", "    - --leader-elect=true\n", "");
+    for _ in 0..2 {
+        assert_contains_all(&leased.fail(KUBEADM), &["would overwrite", "--leader-elect (removed)"]);
+    }
+    leased.lease_again(9);
+    leased.carry_all();
+}
+
+#[test]
+fn worker_keeps_its_repaired_kubelet_and_its_new_mirror() {
+    let sources = "/etc/apt/sources.list.d/kubernetes.list";
+    let mut first = first();
+    first.carry_all();
+    let mut leased = Leased::switching(&first.twin, "w1", Role::Worker);
+    let [kubelet, source] = [KUBELET, sources].map(|path| leased.read(path).unwrap());
+    let mirrored = |source: &str| source.replace("pkgs.k8s.io", "mirror.example");
+    leased.carry_until("verify-node");
+    edit(&leased, KUBELET, with_pods);
+    edit(&leased, sources, mirrored);
+    let repaired = leased.read(KUBELET);
+    leased.carry_all();
+    assert_eq!(leased.read(KUBELET), repaired);
+    roll_back(&leased);
+    assert_eq!(
+        [KUBELET, sources].map(|path| leased.read(path).unwrap()),
+        [with_pods(&kubelet), mirrored(&source)]
+    );
+}
+
+#[test]
+fn rollback_keeps_edits_of_kubeadms_files_from_before_any_step() {
+    let leased = first();
+    let [manifest, kubelet] = [API_SERVER, KUBELET].map(|path| leased.read(path).unwrap());
+    for step in &leased.steps {
+        let mut leased = leased.fork();
+        leased.carry_until(step.name());
+        edit(&leased, API_SERVER, with_flag);
+        edit(&leased, KUBELET, with_pods);
+        put(&leased, CERTIFICATE, "renewed by hand");
+        leased.picture();
+        leased.carry_all();
+        roll_back(&leased);
+        assert_eq!(
+            [API_SERVER, KUBELET, CERTIFICATE].map(|path| leased.read(path).unwrap()),
+            [&with_flag(&manifest), &with_pods(&kubelet), "renewed by hand"],
+            "{}",
+            step.name()
+        );
+    }
+}
+
+#[test]
+fn rollback_keeps_edits_that_were_made_while_kubeadm_ran() {
+    let mut leased = first();
+    let manifest = leased.read(API_SERVER).unwrap();
+    leased.carry_until(KUBEADM);
+    let (step, pre) = (leased.step(KUBEADM), json!(null));
+    leased.captured.insert(KUBEADM.to_owned(), pre.clone());
+    let cx = leased.context(&step);
+    let operator = async {
+        while leased.count("certificates of kube-scheduler") == 0 {
+            cx.host.clock.sleep(Duration::from_millis(100)).await;
+        }
+        assert!(cx.is_running("kubeadm-apply").await.unwrap());
+        edit(&leased, API_SERVER, with_flag);
+        put(&leased, KEYS, "new key");
+    };
+    leased.twin.drive(join(leased.runner(&step).run(&cx, &pre), operator)).done().unwrap().0.unwrap();
+    roll_back(&leased);
+    assert_eq!([API_SERVER, KEYS].map(|path| leased.read(path).unwrap()), [&with_flag(&manifest), "new key"]);
+}
+
+#[test]
+fn rollback_keeps_the_certificate_of_a_key_that_the_operator_has_changed() {
+    let leased = half_upgraded(first());
+    let issued = leased.read(CERTIFICATE);
+    put(&leased, "/etc/kubernetes/pki/apiserver.key", "in another format");
+    roll_back(&leased);
+    assert_eq!(leased.read(CERTIFICATE), issued);
+}
+
+#[test]
+fn rollback_of_a_failed_renewal_keeps_certificates_that_were_renewed_by_hand() {
+    let mut leased = first();
+    leased.meddle(Machine::add_ca_keys);
+    leased.steps.truncate(leased.position("install-kubeadm"));
+    leased.steps.push(Step::RenewCertificates { allow_api_outage: true });
+    let leased = halted(leased, "renew-certificates", "child: write /etc/kubernetes/pki/etcd/server.crt");
+    put(&leased, CERTIFICATE, "renewed by hand");
+    roll_back(&leased);
+    assert_eq!(leased.read(CERTIFICATE).unwrap(), "renewed by hand");
+}
+
+#[test]
+fn rollback_keeps_edits_of_addons() {
+    let edits = [
+        ("/api/v1/namespaces/kube-system/configmaps/coredns", "data", "hosts"),
+        ("/apis/apps/v1/namespaces/kube-system/deployments/coredns", "spec", "replicas"),
+        ("/apis/apps/v1/namespaces/kube-system/deployments/dns", "spec", "replicas"),
+    ];
+    let mut leased = first();
+    super::addons::lay(&mut leased);
+    let get = |leased: &Leased, path| leased.twin.world().cluster.stored.get(path).unwrap().clone();
+    let before = edits.map(|(path, part, _)| get(&leased, path)[part].clone());
+    leased.carry_all();
+    for (path, part, field) in edits {
+        let mut object = get(&leased, path);
+        object[part][field] = json!(5);
+        leased.twin.world().cluster.stored.put(path, Some("kubectl"), object);
+    }
+    roll_back(&leased);
+    for ((path, part, field), mut wanted) in edits.into_iter().zip(before) {
+        wanted[field] = json!(5);
+        assert_eq!(get(&leased, path)[part], wanted, "{path}");
+    }
+}
+
+#[test]
+fn retry_keeps_an_edit_of_kube_proxy() {
+    let path = "/apis/apps/v1/namespaces/kube-system/daemonsets/kube-proxy";
+    let mut leased = half_upgraded(first());
+    let mut proxy = leased.twin.world().cluster.stored.get(path).unwrap().clone();
+    proxy["spec"]["template"]["spec"]["priorityClassName"] = json!("repaired");
+    leased.twin.world().cluster.stored.put(path, Some("kubectl"), proxy);
+    leased.carry_all();
+    let proxy = leased.twin.world().cluster.stored.get(path).unwrap().to_string();
+    assert_contains_all(&proxy, &["repaired", ":v1.31.2"]);
+}
+
+#[test]
+fn rollback_saves_a_broken_manifest_before_it_restores_it() {
+    let leased = half_upgraded(first());
+    put(&leased, API_SERVER, "a typing: error: here");
+    assert_eq!(leased.undo(&leased.step(KUBEADM)), End::Done);
+    assert_contains_all(&leased.read(API_SERVER).unwrap(), &[":v1.30.4"]);
+    let backup = leased.backups().remove(0);
+    let saved = leased.meddle(|machine| machine.disk.below(&backup));
+    assert!(saved.iter().any(|(_, file)| file.content.starts_with(b"a typing")));
+}
+
+#[test]
+fn backup_of_an_earlier_release_still_rolls_the_node_back() {
+    let mut leased = first();
+    let before = leased.picture();
+    leased.carry_all();
+    for record in ["written-files.json", "written-kubeadm-upgrade-apply.json"] {
+        let path = leased.backups()[0].join(record);
+        assert!(leased.meddle(|machine| machine.disk.remove(&path)));
+    }
+    roll_back(&leased);
+    super::every_step::same(&leased, &before, "after the rollback");
+}
