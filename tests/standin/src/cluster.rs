@@ -19,7 +19,7 @@ use tokio::net::TcpListener;
 
 use crate::api::custom::Custom;
 use crate::api::eviction::{condition, is_ready};
-use crate::api::server::taint_if_unschedulable;
+use crate::api::server::patch_node;
 use crate::controllers::{Controllers, Workload, count_budgets};
 use crate::cri::{Container, Runtime};
 use crate::etcd::Ensemble;
@@ -329,8 +329,7 @@ impl Cluster {
     /// Cordons or uncordons a node, as an operator does with kubectl.
     pub fn cordon(&self, node: &str, cordoned: bool) {
         self.objects.update(&Key::new("nodes", "", node), |node| {
-            merge(node, &json!({"spec": {"unschedulable": cordoned.then_some(true)}}));
-            taint_if_unschedulable(node);
+            patch_node(node, &json!({"spec": {"unschedulable": cordoned.then_some(true)}}));
         });
     }
 

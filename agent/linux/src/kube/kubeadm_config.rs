@@ -13,6 +13,10 @@ use serde_json::{Value, json};
 /// operator had set. The annotation's value is empty if the operator had set no tag.
 const ORIGINAL_TAG_ANNOTATION: &str = "liftlock.dev/etcd-image-tag-before";
 
+/// The tag with which Liftlock overrides it. An aborted run leaves both annotations behind. If the
+/// configuration has another tag by then, that tag is the operator's.
+const OWN_TAG_ANNOTATION: &str = "liftlock.dev/etcd-image-tag";
+
 /// kubeadm's default image registry.
 const REGISTRY: &str = "registry.k8s.io";
 
@@ -31,9 +35,9 @@ pub(super) fn etcd_pin(map: &Value) -> HostResult<EtcdPin> {
     let registry =
         text("/etcd/local/imageRepository").or_else(|| text("/imageRepository")).unwrap_or(REGISTRY);
     let named = text("/etcd/local/imageTag").unwrap_or_default().to_owned();
-    let before = map
-        .pointer("/metadata/annotations")
-        .and_then(|annotations| annotations.get(ORIGINAL_TAG_ANNOTATION)?.as_str());
+    let annotation = |name| map.pointer("/metadata/annotations")?.get(name)?.as_str();
+    let is_own = annotation(OWN_TAG_ANNOTATION).is_none_or(|own| own == named);
+    let before = annotation(ORIGINAL_TAG_ANNOTATION).filter(|_| is_own);
     let (image_tag, replaced_by) = match before {
         Some(before) => (before.to_owned(), Some(named)),
         None => (named, None),
@@ -71,7 +75,7 @@ pub(super) fn pin_etcd(map: &Value, tag: Option<&str>) -> HostResult<Option<Valu
         "metadata": {
             "resourceVersion": map.pointer("/metadata/resourceVersion"),
             // In a merge patch, null removes a field.
-            "annotations": {ORIGINAL_TAG_ANNOTATION: tag.map(|_| &pin.image_tag)},
+            "annotations": {ORIGINAL_TAG_ANNOTATION: tag.map(|_| &pin.image_tag), OWN_TAG_ANNOTATION: tag},
         },
         "data": {"ClusterConfiguration": text},
     })))
@@ -101,10 +105,7 @@ mod tests {
         assert_eq!(patch["metadata"]["resourceVersion"], map["metadata"]["resourceVersion"]);
         let mut after = map.clone();
         after["data"]["ClusterConfiguration"] = patch["data"]["ClusterConfiguration"].clone();
-        after["metadata"]["annotations"] = match &patch["metadata"]["annotations"][ORIGINAL_TAG_ANNOTATION] {
-            Value::Null => json!({}),
-            before => json!({ORIGINAL_TAG_ANNOTATION: before}),
-        };
+        after["metadata"]["annotations"] = patch["metadata"]["annotations"].clone();
         after
     }
 
@@ -143,6 +144,17 @@ mod tests {
         let again = patched(&pinned, Some("3.5.33-0"));
         assert_eq!(etcd_pin(&again).unwrap().image_tag, "3.6.8-0");
         assert_eq!(configuration(&patched(&again, None)).unwrap(), configuration(&map).unwrap());
+    }
+
+    #[test]
+    fn tag_that_an_operator_sets_after_an_aborted_run_stays() {
+        let map = serde_json::from_str(recorded!("api/configmap-kubeadm-config")).unwrap();
+        let edited =
+            patched(&map, Some("3.5.32-0")).to_string().replace("imageTag: 3.5.32", "imageTag: 3.5.40");
+        let edited = serde_json::from_str(&edited).unwrap();
+        assert_eq!(pin_etcd(&edited, None).unwrap(), None);
+        let later = patched(&patched(&edited, Some("3.5.41-0")), None);
+        assert_eq!(etcd_pin(&later).unwrap().image_tag, "3.5.40-0");
     }
 
     #[test]

@@ -34,6 +34,7 @@ mod api_servers;
 mod apply;
 mod client;
 mod collections;
+mod cordon_owner;
 mod detached;
 mod evictable;
 mod eviction;

@@ -9,6 +9,7 @@ use liftlock_proto::blocked::ON_BLOCKED;
 use liftlock_proto::workload::WorkloadName;
 use serde::Deserialize;
 
+use super::cordon_owner;
 use super::quantity::Quantity;
 
 /// A list of API objects, or one page of such a list.
@@ -42,6 +43,8 @@ pub(super) struct ObjectMeta {
     owner_references: Vec<OwnerReference>,
     pub(super) creation_timestamp: Option<jiff::Timestamp>,
     pub(super) deletion_timestamp: Option<String>,
+    #[serde(rename = "managedFields", deserialize_with = "cordon_owner::is_another")]
+    is_cordoned_by_another: bool,
 }
 
 impl ObjectMeta {
@@ -339,7 +342,11 @@ impl From<Node> for NodeState {
             kubelet_version: status.node_info.kubelet_version,
             ready: status.conditions.iter().any(Condition::is_ready),
             unschedulable: spec.unschedulable,
-            cordoned_by: metadata.annotations.get(CORDONED_BY).filter(|_| spec.unschedulable).cloned(),
+            cordoned_by: metadata
+                .annotations
+                .get(CORDONED_BY)
+                .filter(|_| spec.unschedulable && !metadata.is_cordoned_by_another)
+                .cloned(),
             tainted: spec.taints.iter().any(Taint::needs_toleration),
             dedicated: spec
                 .taints
@@ -407,6 +414,19 @@ mod tests {
 
     fn node(recorded: &str) -> NodeState {
         serde_json::from_str::<Node>(body(recorded)).unwrap().into()
+    }
+
+    // Invariant: NODE-4
+    #[test]
+    fn cordon_is_liftlocks_only_if_it_was_written_together_with_the_annotation() {
+        let mut object: serde_json::Value = serde_json::from_str(body(recorded!("api/cordon-self"))).unwrap();
+        object["metadata"]["annotations"][CORDONED_BY] = "p-1".into();
+        assert_eq!(node(&object.to_string()).cordoned_by, None);
+        let managers = object["metadata"]["managedFields"].as_array_mut().unwrap();
+        let cordoner = managers.iter_mut().find(|entry| entry["manager"] == "curl").unwrap();
+        cordoner["fieldsV1"]["f:metadata"]["f:annotations"][format!("f:{CORDONED_BY}")] =
+            serde_json::json!({});
+        assert_eq!(node(&object.to_string()).cordoned_by.as_deref(), Some("p-1"));
     }
 
     #[test]

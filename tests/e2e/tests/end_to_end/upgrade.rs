@@ -1,15 +1,15 @@
 //! Tests upgrades of clusters with different node layouts and Kubernetes versions.
 
 use liftlock_fleet::{Fleet, proofs};
-use liftlock_proto::v1::NodePhase;
+use liftlock_proto::v1::{NodePhase, Policy, RolloutPhase};
 use liftlock_proto::version::KubernetesVersion;
 use liftlock_standin::cluster::Shape;
 use liftlock_standin::cri::Container;
 use liftlock_standin::release::STATIC_PODS;
 
 use crate::{
-    FROM, TO, accepting, add_shop, apply, apply_to, fleet_between, policy, policy_for_one_worker, raised,
-    small_fleet, until_node,
+    FROM, TO, accepting, add_shop, apply, apply_to, despite_halts, ends, fleet_between, policy,
+    policy_for_one_worker, raised, run, small_fleet, until_node,
 };
 
 // Invariant: LEASE-1
@@ -44,6 +44,28 @@ async fn node_cordoned_by_an_operator_stays_cordoned_after_the_upgrade() {
     apply(&fleet, policy_for_one_worker()).await;
     raised(&fleet, TO).await;
     proofs::only_cordoned(&fleet, &["w1"]).unwrap();
+}
+
+// Invariant: NODE-4
+#[tokio::test]
+async fn later_run_removes_the_cordon_of_an_aborted_one_but_not_an_operators() {
+    for by_hand in [false, true] {
+        let fleet = small_fleet().await;
+        add_shop(&fleet, 2).await;
+        fleet.cluster.add_budget("shop", 2);
+        apply(&fleet, despite_halts(Policy { drain_timeout_seconds: 2, ..policy() })).await;
+        ends(&fleet, RolloutPhase::Halted).await;
+        run(&fleet, &["abort"]).await;
+        assert!(fleet.cluster.is_cordoned("w1"));
+        fleet.cluster.add_budget("shop", 0);
+        if by_hand {
+            fleet.cluster.cordon("w1", false);
+            fleet.cluster.cordon("w1", true);
+        }
+        apply(&fleet, policy_for_one_worker()).await;
+        ends(&fleet, RolloutPhase::Raised).await;
+        assert_eq!(fleet.cluster.is_cordoned("w1"), by_hand);
+    }
 }
 
 /// After an upgrade to a new minor version, the kubelet restarts every static pod shortly after the

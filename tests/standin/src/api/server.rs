@@ -353,11 +353,12 @@ impl ApiServer {
                     let known = known.ok_or_else(missing)?;
                     as_seen(target, known, text(&body, "/metadata/resourceVersion"))?;
                     let mut after = known.clone();
-                    merge(&mut after, &body);
-                    after["metadata"]["resourceVersion"] = known["metadata"]["resourceVersion"].clone();
                     if target.resource == "nodes" {
-                        taint_if_unschedulable(&mut after);
+                        patch_node(&mut after, &body);
+                    } else {
+                        merge(&mut after, &body);
                     }
+                    after["metadata"]["resourceVersion"] = known["metadata"]["resourceVersion"].clone();
                     Ok(if after == *known { Decision::Leave(after) } else { Decision::Put(after) })
                 })?;
                 Ok(object(200, &patched))
@@ -479,9 +480,30 @@ fn event(change: &Change) -> String {
     format!("{}\n", json!({"type": change.kind, "object": change.object}))
 }
 
+/// Applies a merge patch to a Node. Its `managedFields` name only the request that has cordoned it.
+pub(crate) fn patch_node(node: &mut Value, patch: &Value) {
+    let was_cordoned = node.pointer("/spec/unschedulable") == Some(&json!(true));
+    merge(node, patch);
+    if was_cordoned != (node.pointer("/spec/unschedulable") == Some(&json!(true))) {
+        let managers =
+            (!was_cordoned).then(|| json!([{"operation": "Update", "fieldsV1": fields_of(patch)}]));
+        merge(node, &json!({"metadata": {"managedFields": managers}}));
+    }
+    taint_if_unschedulable(node);
+}
+
+fn fields_of(patch: &Value) -> Value {
+    patch
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|(name, inner)| (format!("f:{name}"), fields_of(inner)))
+        .collect()
+}
+
 /// Adds the taint `node.kubernetes.io/unschedulable` if the Node is cordoned, and removes it
 /// otherwise. The real node lifecycle controller does the same.
-pub(crate) fn taint_if_unschedulable(node: &mut Value) {
+fn taint_if_unschedulable(node: &mut Value) {
     const TAINT: &str = "node.kubernetes.io/unschedulable";
     let cordoned = node.pointer("/spec/unschedulable") == Some(&json!(true));
     let mut taints = node.pointer("/spec/taints").and_then(Value::as_array).cloned().unwrap_or_default();
