@@ -70,6 +70,11 @@ pub fn lease_of(name: &str) -> Option<(FencingToken, bool)> {
     Entry::parse(name).map(|entry| (entry.token, !entry.open))
 }
 
+/// The plan of the newest lease among these file names of journals. No other plan can be rolled back.
+pub fn last_plan(names: &[String]) -> Option<PlanId> {
+    names.iter().filter_map(|name| Entry::parse(name)).max_by_key(|entry| entry.token).map(|entry| entry.plan)
+}
+
 impl Journals {
     /// Opens the folder of the journals. Creates it if it is missing.
     pub fn new(disk: Arc<dyn Disk>, folder: Utf8PathBuf, node: NodeName) -> Result<Self, JournalError> {

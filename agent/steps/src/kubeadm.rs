@@ -7,7 +7,7 @@ use futures::future::try_join_all;
 use liftlock_agent_engine::context::Context;
 use liftlock_agent_engine::step::{StepFailure, StepPolicy};
 use liftlock_agent_host::{HostError, HostResult, Limits, Replicas};
-use liftlock_agent_node::backup::Backup;
+use liftlock_agent_node::backup::{Backup, kubeadm_folders};
 use liftlock_agent_node::control_plane_folders;
 use liftlock_agent_node::protect::kubeadm_files;
 use liftlock_agent_node::protect::rules::{Program, Rules};
@@ -137,7 +137,9 @@ impl Command {
             ended
         };
         if upgrades && let Some(backup) = Backup::find(cx).await? {
-            return Box::pin(written_files::during(cx, &backup, Writer::Upgrade, |_| true, run)).await;
+            kubeadm_folders::note(cx, &backup.folder, true).await?;
+            let ended = Box::pin(written_files::during(cx, &backup, Writer::Upgrade, |_| true, run)).await;
+            return ended.and(kubeadm_folders::note(cx, &backup.folder, false).await);
         }
         run.await
     }
@@ -214,7 +216,7 @@ pub(super) async fn require_space(cx: &Context, backup: &Backup) -> Result<(), S
     let mut left = Vec::new();
     let mut held = 0;
     for name in files.list(&backups).await? {
-        if name.starts_with("kubeadm-backup-etcd-") {
+        if name.starts_with(kubeadm_folders::ETCD) {
             held += files.size_of_tree(&backups.join(&name)).await?;
             left.push(name);
         }

@@ -7,7 +7,7 @@ use camino::Utf8PathBuf;
 use liftlock_agent_engine::context::{Context, TimeSpent};
 use liftlock_agent_engine::step::StepFailure;
 use liftlock_agent_host::{HostError, HostResult, RunningContainer};
-use liftlock_agent_node::backup::Backup;
+use liftlock_agent_node::backup::{Backup, kubeadm_folders};
 use liftlock_agent_node::kubeadm_config;
 use liftlock_agent_node::yaml;
 use liftlock_proto::etcd_release::EtcdRelease;
@@ -24,11 +24,6 @@ const KUBERNETES: [&str; 3] = ["kube-apiserver", "kube-controller-manager", "kub
 
 /// The static pod of a local etcd.
 const ETCD: &str = "etcd";
-
-/// kubeadm backs up manifests in folders under /etc/kubernetes/tmp. Each folder's name is this
-/// prefix followed by the time of the backup. See `pathManager` in kubeadm 1.20; later versions use
-/// the same names.
-const KUBEADM_BACKUP: &str = "kubeadm-backup-manifests-";
 
 /// How long static pods may take to restart after a change of their manifests. kubeadm itself gives
 /// each one five minutes.
@@ -189,7 +184,7 @@ pub(super) async fn settle(cx: &Context, backup: Option<&Backup>) -> Result<(), 
 /// The names of the existing folders in which kubeadm has backed up manifests.
 pub(super) async fn kubeadm_backups(cx: &Context) -> HostResult<Vec<String>> {
     let mut names = cx.host.files.list(&cx.host.layout.backups()).await?;
-    names.retain(|name| name.starts_with(KUBEADM_BACKUP));
+    names.retain(|name| name.starts_with(kubeadm_folders::MANIFESTS));
     Ok(names)
 }
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use liftlock_core::counted;
 use liftlock_core::history::{HistoryKind, HistoryRecord};
-use liftlock_core::rollout::NodeState;
 use liftlock_core::rollout::absent::enrol_again;
 use liftlock_proto::frozen;
 use liftlock_proto::name::{FencingToken, NodeName};
@@ -86,37 +85,12 @@ impl Keeper {
 }
 
 impl State {
-    /// Fails if `asked` would remove backups while a rollback may still need them.
-    fn refuse_removing_needed_backups(&self, node: &NodeName, asked: &v1::Asked) -> Result<()> {
-        if !matches!(asked.kind, Some(Asked::PruneBackups(_))) {
-            return Ok(());
-        }
-        let Some(rollout) = self.rollout() else { return Ok(()) };
-        let plan = &rollout.plan.id;
-        let why = if !rollout.is_final() {
-            format!("the rollout of plan {plan} has not ended")
-        } else if let Some((failed, _)) =
-            rollout.nodes().find(|(_, state)| matches!(state, NodeState::Failed { .. }))
-        {
-            format!("{} failed in the rollout of plan {plan}", failed.name)
-        } else if self.sessions.unknown_lease(node).is_some() {
-            format!("the agent on {node} may still be changing that node")
-        } else {
-            return Ok(());
-        };
-        Err(KeeperError::NotNow(format!(
-            "refusing to remove backups, because {why}. Note: A rollback could still need the backups. \
-             Hint: See `liftlock status`"
-        )))
-    }
-
     pub(super) fn put_question(
         &mut self,
         node: &NodeName,
         asked: v1::Asked,
         now_ms: u64,
     ) -> Result<oneshot::Receiver<Result<v1::Reply>>> {
-        self.refuse_removing_needed_backups(node, &asked)?;
         self.refuse_agent_upgrade(node, &asked)?;
         let (waiting, answer) = oneshot::channel();
         let waiting = match asked.kind {

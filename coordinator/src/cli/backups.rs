@@ -31,8 +31,8 @@ enum BackupsVerb {
     /// Remove old backups of a node. The newest complete backup is always kept.
     ///
     /// A backup is removed if it exceeds one of the given limits. If you give no limit, the limits
-    /// in the agent's configuration apply. This command is refused during a rollout. It is also
-    /// refused after a rollout in which a node failed.
+    /// in the agent's configuration apply. What a retry or a rollback needs is kept. The backup of the
+    /// last upgrade is removed only for its age.
     Prune(PruneArgs),
 }
 

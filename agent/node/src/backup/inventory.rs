@@ -7,14 +7,14 @@ use liftlock_proto::name::NodeName;
 use liftlock_proto::v1;
 
 use super::index::Index;
+use super::kubeadm_folders::{ETCD, MANIFESTS};
 use super::name::BackupName;
 use super::{CLOSED, Folder, SNAPSHOT};
 
 /// The name prefixes of the folders that kubeadm creates in /etc/kubernetes/tmp during every
 /// upgrade. kubeadm never removes these folders. Source: kubernetes/kubernetes,
 /// cmd/kubeadm/app/constants and phases/upgrade/staticpods.go.
-const KUBEADM: [&str; 3] =
-    ["kubeadm-backup-etcd-", "kubeadm-backup-manifests-", "kubeadm-upgraded-manifests"];
+const KUBEADM: [&str; 3] = [ETCD, MANIFESTS, "kubeadm-upgraded-manifests"];
 
 /// The backups on a node, and kubeadm's leftover folders in /etc/kubernetes/tmp.
 #[derive(Debug)]

@@ -36,6 +36,7 @@ pub mod bolt;
 pub mod digest;
 pub mod index;
 pub mod inventory;
+pub mod kubeadm_folders;
 pub mod name;
 pub mod packages;
 pub mod prune;

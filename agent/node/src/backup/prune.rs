@@ -1,29 +1,31 @@
 //! Chooses old backups and removes them. This happens after a successful rollout, or when an
-//! operator runs `liftlock backups prune`. It never happens while the node has a lease. The
-//! coordinator refuses `liftlock backups prune` as long as a rollback could need the backups.
+//! operator runs `liftlock backups prune`. It never happens while the node has a lease. It
+//! never removes what a retry or a rollback needs, so it is safe during a rollout.
 
+use liftlock_agent_engine::recovery;
 use liftlock_agent_host::idle::Idle;
 use liftlock_agent_host::{Host, HostResult};
 use liftlock_proto::name::NodeName;
 use liftlock_proto::retention::{Retention, Size};
-use liftlock_proto::v1::PrunedBackup;
+use liftlock_proto::v1::{KubeadmLeftover, PrunedBackup};
 
 use super::inventory::{Inventory, Stored};
+use super::kubeadm_folders::{self, ETCD, MANIFESTS};
+use super::packages::{self, PackageState};
 
 /// A request to remove backups.
 #[derive(Debug, Clone, Copy)]
 pub struct PruneOptions {
     /// The limits that determine which backups are kept.
     pub retention: Retention,
-    /// Whether to also remove the folders that kubeadm has left next to Liftlock's backups.
+    /// Whether to remove all folders that kubeadm has left, also those of an operator's runs.
     pub kubeadm_leftovers: bool,
     /// Whether the folders are only listed and not removed.
     pub dry_run: bool,
 }
 
-/// Removes the backups that exceed the limits in `wish.retention`, oldest first. If
-/// `wish.kubeadm_leftovers` is set, also removes the folders that kubeadm left behind. Returns the
-/// removed folders and the number of remaining backups.
+/// Removes the backups that exceed the limits in `wish.retention`, and the folders of
+/// kubeadm that are no longer needed. Returns the removed folders and the number of remaining backups.
 pub async fn prune(
     host: &Host,
     node: &NodeName,
@@ -31,17 +33,20 @@ pub async fn prune(
     wish: PruneOptions,
 ) -> HostResult<(Vec<PrunedBackup>, usize)> {
     let inventory = Inventory::take(host, node).await?;
-    let mut pruned = surplus(&inventory.backups, wish.retention, host.clock.unix_ms());
-    let kept = inventory.backups.len() - pruned.len();
-    if wish.kubeadm_leftovers {
-        pruned.extend(inventory.leftovers.into_iter().map(|leftover| PrunedBackup {
-            name: leftover.name,
-            bytes: leftover.bytes,
-            reason: "kubeadm left it".to_owned(),
-        }));
-    }
+    let last_plan = recovery::last_plan(&host.files.list(&host.layout.state_dir.join("journal")).await?);
+    let backups = &inventory.backups;
+    let needed = Needed {
+        by_last_plan: backups
+            .iter()
+            .rposition(|backup| !backup.closed && Some(&backup.name.plan) == last_plan.as_ref()),
+        by_last_upgrade: before_last_upgrade(host, backups).await,
+    };
+    let mut pruned = surplus(backups, &needed, wish.retention, host.clock.unix_ms());
+    let kept = backups.len() - pruned.len();
+    pruned.extend(surplus_of_kubeadm(host, &inventory, &pruned, wish.kubeadm_leftovers).await?);
     if !wish.dry_run {
-        let names = inventory.half_removed.iter().chain(pruned.iter().map(|pruned| &pruned.name));
+        // kubeadm's folders go first, because only the backups say whose they are.
+        let names = inventory.half_removed.iter().chain(pruned.iter().rev().map(|pruned| &pruned.name));
         for name in names {
             host.files.remove_tree(idle, &host.layout.backups().join(name)).await?;
             tracing::info!(name, "removed a backup folder");
@@ -50,10 +55,79 @@ pub async fn prune(
     Ok((pruned, kept))
 }
 
+/// The positions of backups that stay although there are newer ones.
+struct Needed {
+    /// A retry and a rollback need it. It looks old if the node's clock was set back.
+    by_last_plan: Option<usize>,
+    /// Only the limit of age removes them, so that maintenance cannot push them out.
+    by_last_upgrade: Vec<usize>,
+}
+
+/// The last backups from before the present kubeadm and the present kubelet. They are two if it took
+/// two plans to upgrade the node.
+async fn before_last_upgrade(host: &Host, backups: &[Stored]) -> Vec<usize> {
+    let mut states = Vec::new();
+    for (at, backup) in backups.iter().enumerate().filter(|(_, backup)| backup.index.is_ok()) {
+        if let Ok(Some(PackageState { installed, .. })) = backup.folder.read_json(host, packages::NAME).await
+        {
+            states.push((at, installed));
+        }
+    }
+    // A package manager may not answer on a full disk.
+    let now = host.packages.installed().await.ok();
+    let Some(now) = now.as_ref().or(states.last().map(|(_, newest)| newest)) else { return Vec::new() };
+    let last_before = |name| Some(states.iter().rfind(|(_, then)| then.get(name) != now.get(name))?.0);
+    ["kubeadm", "kubelet"].into_iter().filter_map(last_before).collect()
+}
+
+/// Chooses among kubeadm's folders. Those of Liftlock's own runs go with their backup, and only the
+/// newest of their copies of etcd stays. The others go only with `all`.
+async fn surplus_of_kubeadm(
+    host: &Host,
+    inventory: &Inventory,
+    pruned: &[PrunedBackup],
+    all: bool,
+) -> HostResult<Vec<PrunedBackup>> {
+    let (mut of_pruned, mut of_kept) = (Vec::new(), Vec::new());
+    for backup in &inventory.backups {
+        let is_pruned = pruned.iter().any(|one| one.name == backup.folder.name());
+        if is_pruned { &mut of_pruned } else { &mut of_kept }
+            .extend(kubeadm_folders::own(host, &backup.folder).await);
+    }
+    let mut older_copies: Vec<_> = of_kept.iter().filter(|name| name.starts_with(ETCD)).collect();
+    older_copies.pop();
+    let mut surplus = Vec::new();
+    for KubeadmLeftover { name, bytes } in &inventory.leftovers {
+        let reason = if all {
+            "kubeadm left it"
+        } else if of_pruned.contains(name) {
+            "the backup of its upgrade is removed"
+        } else if older_copies.contains(&name) {
+            "kubeadm has made a newer copy of etcd"
+        } else {
+            continue;
+        };
+        if !(name.starts_with(MANIFESTS) && has_missing_manifest(host, name).await?) {
+            surplus.push(PrunedBackup { name: name.clone(), bytes: *bytes, reason: reason.to_owned() });
+        }
+    }
+    Ok(surplus)
+}
+
+/// Whether a retry would restore a manifest from this folder, after kubeadm was interrupted.
+async fn has_missing_manifest(host: &Host, folder: &str) -> HostResult<bool> {
+    for name in host.files.list(&host.layout.backups().join(folder)).await? {
+        if host.files.read(&host.layout.manifests().join(name)).await?.unwrap_or_default().is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Returns the backups that exceed a retention limit. `backups` is sorted from oldest to newest.
 /// The newest complete backup is always kept. If no backup is complete, all backups are kept,
 /// because each may be the only copy of the node's original state.
-fn surplus(backups: &[Stored], retention: Retention, now_ms: u64) -> Vec<PrunedBackup> {
+fn surplus(backups: &[Stored], needed: &Needed, retention: Retention, now_ms: u64) -> Vec<PrunedBackup> {
     let Some(newest_whole) = backups.iter().rposition(|backup| backup.index.is_ok()) else {
         return Vec::new();
     };
@@ -61,7 +135,10 @@ fn surplus(backups: &[Stored], retention: Retention, now_ms: u64) -> Vec<PrunedB
     for (at, backup) in backups.iter().enumerate().rev() {
         let age_ms = u128::from(now_ms.saturating_sub(backup.name.taken_at_ms()));
         let with_it = bytes.saturating_add(backup.bytes);
-        let reason = if at == newest_whole {
+        let exceeded_age = retention.age.filter(|age| age_ms > age.0.as_millis());
+        let is_needed = Some(at) == needed.by_last_plan
+            || (needed.by_last_upgrade.contains(&at) && exceeded_age.is_none());
+        let reason = if at == newest_whole || is_needed {
             None
         } else if let Some(keep) = retention.keep.filter(|keep| whole >= *keep) {
             Some(if keep == 1 {
@@ -69,7 +146,7 @@ fn surplus(backups: &[Stored], retention: Retention, now_ms: u64) -> Vec<PrunedB
             } else {
                 format!("{keep} newer backups are kept")
             })
-        } else if let Some(age) = retention.age.filter(|age| age_ms > age.0.as_millis()) {
+        } else if let Some(age) = exceeded_age {
             Some(format!("older than {age}"))
         } else {
             retention

@@ -15,6 +15,7 @@ mod maintenance;
 mod out_of_service;
 mod preparations;
 mod protection;
+mod pruning;
 mod recovery;
 mod redeploy;
 mod releases;

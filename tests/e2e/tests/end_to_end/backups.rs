@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::{
     LIMIT, Printed, TO, apply, ends, fails, fails_at_the_drain_of, history, policy, raised, restart_agent,
-    run, run_json, see, small_fleet, tree,
+    roll_back_cluster, run, run_json, see, small_fleet, tree,
 };
 
 /// The only backup of a node.
@@ -113,8 +113,6 @@ async fn old_backups_are_pruned_only_after_a_successful_upgrade() {
     let oldest = journal_of("p-aaaaaaaaaaaa", 0);
     fs::write(&oldest, "").unwrap();
 
-    let refused = fails(&fleet, 3, &["backups", "prune", "w1", "--keep", "1", "--yes"]).await;
-    refused.must_contain(&["has not ended"]);
     restart_agent(&mut fleet, "w1").await;
     fleet.operator().await.unwrap().wait_for_facts(&fleet.nodes(), LIMIT).await.unwrap();
     assert_eq!(count(&listed(&fleet, "w1").await, "backups"), 5, "a backup was pruned after a failure");
@@ -134,6 +132,37 @@ async fn old_backups_are_pruned_only_after_a_successful_upgrade() {
     let of = |plan: &str| left.iter().filter(|name| name.starts_with(plan)).count();
     let plan = newest.file_name().unwrap().strip_prefix("liftlock-").unwrap().split_at(14).0;
     assert_eq!((of("p-bbbbbbbbbbbb"), of(plan)), (16, 1), "{left:?}");
+}
+
+// Invariant: BACKUP-3
+#[tokio::test]
+async fn backups_can_be_pruned_during_a_halt_and_the_rollback_still_works() {
+    let fleet = small_fleet().await;
+    fails_at_the_drain_of(&fleet, "w1").await;
+    for node in ["cp1", "w1"] {
+        let needed = backup_of(&fleet, node);
+        copy_of(&needed, 1);
+        run(&fleet, &["backups", "prune", node, "--keep", "1", "--kubeadm-leftovers", "--yes"]).await;
+        assert_eq!(backup_of(&fleet, node), needed);
+    }
+    roll_back_cluster(&fleet).await;
+}
+
+#[tokio::test]
+async fn snapshot_of_the_upgrade_outlives_three_runs_of_maintenance() {
+    let fleet = small_fleet().await;
+    apply(&fleet, policy()).await;
+    raised(&fleet, TO).await;
+    let upgrade = backup_of(&fleet, "cp1");
+    let mut old = Vec::new();
+    for day in 1..=3 {
+        old.push(copy_of(&upgrade, day));
+        run(&fleet, &["maintain", "cp1", "--system-updates", "--accept", "api-outage", "--yes"]).await;
+        ends(&fleet, RolloutPhase::Raised).await;
+        see("the removal of old backups", || old.iter().all(|copy| !copy.exists())).await;
+    }
+    assert_eq!(count(&listed(&fleet, "cp1").await, "backups"), 4);
+    assert!(upgrade.join("etcd-snapshot.db").exists());
 }
 
 // Invariant: ETCD-4

@@ -33,6 +33,8 @@ pub(super) fn get(call: &Call) -> Result<()> {
     let operands = operands(call);
     match operands.split_first() {
         Some((&"update", _)) => update(call),
+        // The repository has only packages that an update of the system leaves out.
+        Some((&"upgrade", [])) => lock(call).map(|_lock| out("0 upgraded, 0 newly installed, 0 to remove")),
         Some((&"install", packages)) => install(call, packages),
         Some((&"download", packages)) if call.has(&["--print-uris"]) => print_uris(call, packages),
         Some((&"download", packages)) => save(call, packages),
