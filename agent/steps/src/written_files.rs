@@ -72,7 +72,7 @@ pub(super) async fn during<T>(
             file.moved_to = file.kubeadms_copy(cx, backup).await?;
         }
     }
-    record.save(cx, &backup.folder).await?;
+    record.save_with_reserve(cx, &backup.folder).await?;
     let watch = async {
         if writer == Writer::Brief || !backup.index.role.is_control_plane() {
             return HostResult::Ok(());
@@ -88,8 +88,8 @@ pub(super) async fn during<T>(
     if ended.as_ref().err().is_none_or(HostError::is_command_failure) {
         record.0.iter_mut().filter(|file| which(&file.path)).for_each(|file| file.writer = None);
     }
-    // On a full disk both fail, and the command's error says more.
-    let saved = record.save(cx, &backup.folder).await;
+    // If both fail, the command's error says more.
+    let saved = record.save_into_reserve(cx, &backup.folder).await;
     ended.and_then(|result| saved.map(|()| result))
 }
 
@@ -103,7 +103,7 @@ pub(super) async fn take_back(
     for file in record.0.iter_mut().filter(|file| which(&file.path)) {
         file.writer = Some(Writer::Brief);
     }
-    record.save(cx, &backup.folder).await?;
+    record.save_with_reserve(cx, &backup.folder).await?;
     let mut ended = Ok(());
     for file in record.0.iter_mut().filter(|file| which(&file.path)) {
         if ended.is_ok() {
@@ -111,7 +111,7 @@ pub(super) async fn take_back(
         }
         file.writer = None;
     }
-    record.save(cx, &backup.folder).await?;
+    record.save_into_reserve(cx, &backup.folder).await?;
     ended
 }
 
@@ -157,6 +157,18 @@ impl WrittenFiles {
 
     async fn save(&self, cx: &Context, folder: &Folder) -> HostResult<()> {
         folder.write_json(cx, &name(), self).await.map(drop)
+    }
+
+    /// Also keeps space for the next save. If a full disk prevented that one, the record would take the
+    /// operator's repairs for the plan's changes.
+    async fn save_with_reserve(&self, cx: &Context, folder: &Folder) -> HostResult<()> {
+        folder.write_json(cx, &reserve(), &[self, self]).await?;
+        self.save(cx, folder).await
+    }
+
+    async fn save_into_reserve(&self, cx: &Context, folder: &Folder) -> HostResult<()> {
+        let freed = cx.host.files.remove_file(&cx.permit()?, &folder.path().join(reserve())).await;
+        self.save(cx, folder).await.and(freed)
     }
 
     async fn look(&mut self, cx: &Context, backup: &Backup, which: fn(&File) -> bool) -> HostResult<()> {
@@ -270,6 +282,10 @@ impl File {
         let Some(component) = self.component() else { return Ok(None) };
         Ok(kubeadms_copies(cx, Some(backup), component).await?.into_iter().next())
     }
+}
+
+fn reserve() -> String {
+    format!("{WRITTEN_PREFIX}reserve.json")
 }
 
 fn name() -> String {
