@@ -172,10 +172,17 @@ impl State {
         }
     }
 
+    /// Whether a node that is done in `rollout` has had a later lease.
+    pub(super) fn has_moved_on(&self, rollout: &Rollout, node: &NodeName) -> bool {
+        let Some((_, NodeState::Raised { lease, .. })) = rollout.node(node) else { return false };
+        self.sessions.get(node).is_some_and(|session| session.highest_token > lease.token)
+    }
+
     fn send_tidy(&mut self, number: u64, rollout: &Rollout, node: &NodeName) {
         // A restored store lacks the node's later rollouts, which may have failed.
-        let is_outdated = matches!((rollout.node(node), self.sessions.get(node)), (Some((_, NodeState::Raised { lease, .. })), Some(session)) if session.highest_token > lease.token);
-        if !is_outdated && self.sessions.first_time(node, Notice::Tidy { rollout: number }) {
+        if !self.has_moved_on(rollout, node)
+            && self.sessions.first_time(node, Notice::Tidy { rollout: number })
+        {
             let plan_id = rollout.plan.id.to_string();
             self.send(node, ToAgent::TidyBackups(v1::TidyBackups { plan_id }));
         }

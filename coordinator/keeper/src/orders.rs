@@ -287,7 +287,8 @@ impl Keeper {
         let state = self.lock();
         let (number, rollout) = state.require_rollout()?;
         state.refuse_unsigned_options(order)?;
-        state.refuse_outage(order)?;
+        state.refuse_unsafe_rollback(order)?;
+        state.refuse_outdated(order)?;
         let (event, _, text) = state.event_of(order, self.clock.unix_ms());
         let after = rollout.after(&event)?;
         let warnings = if matches!(
@@ -309,7 +310,8 @@ impl Keeper {
     pub fn order(&self, order: &Order, operator: &str) -> Result<()> {
         let mut state = self.lock();
         state.refuse_unsigned_options(order)?;
-        state.refuse_outage(order)?;
+        state.refuse_unsafe_rollback(order)?;
+        state.refuse_outdated(order)?;
         let (event, kind, text) = state.event_of(order, self.clock.unix_ms());
         // A repeated pause is not recorded, so that `status` keeps showing when the pause began.
         let changes_nothing = |rollout: &Rollout| rollout.after(&event).is_ok_and(|after| after == *rollout);
@@ -400,13 +402,39 @@ impl State {
         Some((Event::HarmAccepted { worse }, text))
     }
 
-    /// Fails if the order is a rollback that would wait for etcd's quorum, by the last reports.
-    fn refuse_outage(&self, order: &Order) -> Result<()> {
-        let Order::Rollback(node) = order else { return Ok(()) };
-        let ordered = self.require_rollout()?.1.after(&Event::RollbackOrdered { node: node.clone() })?;
-        ordered
-            .rollback_outage(self.facts.report())
-            .map_or(Ok(()), |hold| Err(KeeperError::NotNow(hold.to_string())))
+    /// Fails if the order is a rollback that would wait for etcd's quorum or break the version skew,
+    /// by the last reports.
+    fn refuse_unsafe_rollback(&self, order: &Order) -> Result<()> {
+        if !matches!(order, Order::Rollback(_) | Order::RollbackDespiteOutage(_)) {
+            return Ok(());
+        }
+        let report = self.facts.report();
+        let ordered = self.require_rollout()?.1.after(&order.event(0).0)?;
+        let outage = ordered.rollback_outage(report).filter(|_| matches!(order, Order::Rollback(_)));
+        let why = ordered.rollback_skew(report).or_else(|| outage.map(|hold| hold.to_string()));
+        why.map_or(Ok(()), |why| Err(KeeperError::NotNow(why)))
+    }
+
+    /// Fails if the order resumes a rollout that later ones have overtaken. A restore brings such a
+    /// rollout back, and pauses it.
+    fn refuse_outdated(&self, order: &Order) -> Result<()> {
+        let resumed = self.rollout().filter(|rollout| *order == Order::Resume && !rollout.is_final());
+        let Some(rollout) = resumed else { return Ok(()) };
+        let changed = rollout.plan.nodes.iter().find(|planned| self.has_moved_on(rollout, &planned.name));
+        let version = self.facts.report().cluster.as_ref().map(|cluster| cluster.kubeadm_config_version);
+        let why = match (changed, version) {
+            (Some(planned), _) => {
+                format!("{} counts as done, but Liftlock has changed it since", planned.name)
+            }
+            (_, Some(version)) if version > rollout.target().max(rollout.plan.from_version) => {
+                format!("the cluster already runs {version}")
+            }
+            _ => return Ok(()),
+        };
+        Err(KeeperError::NotNow(format!(
+            "cannot resume this rollout, because it is outdated. Cause: {why}. Note: The coordinator may have \
+             been restored from an older copy. Hint: Run `liftlock abort`, and make a new plan"
+        )))
     }
 
     /// Fails if the order changes a step that the node's agent accepts only as it was signed.

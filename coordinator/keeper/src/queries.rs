@@ -408,7 +408,8 @@ impl State {
                      reconnected. Note: The agent may still be changing {node}, so no node is upgraded \
                      until the agent connects. Hint: Check `systemctl status liftlock-agent` on {node}. \
                      Hint: If the machine is lost, switch it off and revoke its join token (`liftlock token \
-                     list`, `liftlock token revoke ID --fenced`)"
+                     list`, `liftlock token revoke ID --fenced`). Hint: If it has left the cluster, \
+                     run `liftlock abort` and plan again"
                 )
             })
         };

@@ -1399,6 +1399,18 @@ impl Coordinator {
     }
 }
 
+#[test]
+fn rollout_is_not_resumed_if_a_done_node_has_had_an_unknown_lease() {
+    let (coordinator, mut agents) = running();
+    coordinator.order(&Order::Pause);
+    agents[0].ends(&coordinator, 1, "");
+    let _ahead = coordinator.connect_with("cp1", 9, None).unwrap();
+    assert_fails(
+        coordinator.keeper.order(&Order::Resume, "alice"),
+        &["cp1 counts as done", "`liftlock abort`"],
+    );
+}
+
 /// Whether the agent has received permission to remove old backups.
 fn may_tidy(agent: &mut Agent) -> bool {
     agent.received().iter().any(|message| matches!(message, ToAgent::TidyBackups(_)))
