@@ -61,6 +61,8 @@ struct NodeInvariants {
     backed_up: Option<String>,
     /// True while the node imports the data that was saved before its system was replaced.
     imports: bool,
+    /// Whether the last change has removed a file.
+    has_freed: bool,
     changes: u64,
     child_changes: u64,
     appends: u64,
@@ -397,12 +399,14 @@ impl State {
 
     /// Counts one more change to a node. If a fault is scheduled to occur just before this change,
     /// returns that fault. `child` is true if the change is made by a child process of the agent.
-    fn fault(&mut self, node: &str, child: bool) -> Option<Fault> {
+    fn fault(&mut self, node: &str, change: &str, child: bool) -> Option<Fault> {
         let invariants = self.node(node);
         invariants.changes += 1;
         invariants.child_changes += u64::from(child);
         let (changes, child_changes) = (invariants.changes, invariants.child_changes);
         let in_step = invariants.count_in_step();
+        let frees = change.starts_with("remove /");
+        let has_room = std::mem::replace(&mut invariants.has_freed, frees) && change.starts_with("write /");
         if self.end_at(node, |at| *at == Moment::Change(changes) || Some(at) == in_step.as_ref()) {
             let power = self.ended.last().is_some_and(|(_, what, _)| what.cuts_power());
             return Some(if power { Fault::PowerFails } else { Fault::AgentDies });
@@ -420,7 +424,7 @@ impl State {
                 if is_first {
                     self.strikes(&fault);
                 }
-                return Some(Fault::Fails);
+                return (!frees && !has_room).then_some(Fault::Fails);
             }
         }
         let position = self.faults.iter().position(|one| match one {
@@ -585,7 +589,7 @@ impl Watch for Invariants {
         }
         let child = change.starts_with("child: ");
         let mut state = self.lock();
-        if let Some(fault) = state.fault(node, child) {
+        if let Some(fault) = state.fault(node, change, child) {
             return Some(fault);
         }
         state.log(|| format!("{node}: {change}"));

@@ -588,13 +588,20 @@ impl<'a> Simulation<'a> {
             v1::RolloutPhase::RolledBack => self.ends(Outcome::RolledBack),
             v1::RolloutPhase::Aborted => self.ends(Outcome::Aborted),
             v1::RolloutPhase::Paused if self.lets_the_old_leave_first(&rollout) => false,
-            v1::RolloutPhase::Paused if !leased && self.site.all_is_well() => self.order(&Verb::Resume),
+            v1::RolloutPhase::Paused if !leased && self.site.all_is_well() => self.resume(),
             v1::RolloutPhase::Halted if !leased && self.site.all_is_well() => {
                 self.has_settled() && self.decide(&rollout)
             }
             v1::RolloutPhase::Running if self.site.all_is_well() => self.accept_pods_without_room(&rollout),
             _ => false,
         }
+    }
+
+    /// Resumes the rollout, or aborts it if the coordinator says so.
+    fn resume(&mut self) -> bool {
+        let refusal = self.site.keeper.as_ref().and_then(|keeper| keeper.preview(&Order::Resume).err());
+        let must_end = refusal.is_some_and(|why| why.to_string().contains("`liftlock abort`"));
+        self.order(if must_end { &Verb::Abort } else { &Verb::Resume })
     }
 
     /// Lets the next node start if it waits for pods that fit on no node. The gate must open by

@@ -56,7 +56,8 @@ pub enum ScheduledFault {
         /// Which change fails: 1 means the first change on this node, 2 the second, and so on.
         nth: u64,
     },
-    /// The changes of a step fail until an operator removes the cause, so that the node fails.
+    /// The changes of a step fail until an operator removes the cause, so that the node fails. As on a
+    /// full disk, the agent can still remove a file, and write one in its place.
     StepFails {
         /// The node's name.
         node: String,

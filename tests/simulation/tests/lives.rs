@@ -1,7 +1,55 @@
 //! Runs a sample of the lives that `cargo simulate --lives N` runs.
 
 use liftlock_simulation::authority;
-use liftlock_simulation::life::live;
+use liftlock_simulation::life::{live, simulate};
+
+/// What the sample must have, so that it cannot pass by doing nothing.
+const EXERCISED: [&str; 18] = [
+    "cluster 1+0",
+    "cluster 3+0",
+    "signatures 2",
+    "fault power-cut",
+    "fault step-failed",
+    "liftlock abort",
+    "liftlock apply",
+    "liftlock follow",
+    "liftlock maintain",
+    "liftlock replace",
+    "liftlock restore --replace",
+    "liftlock retry",
+    "liftlock rollback",
+    "liftlock undo",
+    "person edits a manifest",
+    "person upgrades",
+    "rollout Raised",
+    "rollout RolledBack",
+];
+
+/// Seeds that once broke an invariant.
+///
+/// - `136`: A full disk kept the agent from recording kubeadm's end, so a rollback lost a later edit.
+/// - `144`: A restored coordinator finished a rollout whose first node had been rolled back since.
+/// - `299`: A restored coordinator waited for a node that had left, and named no way out.
+/// - `500`: A rollback left a worker that had joined during the halt newer than the API server.
+const LESSONS: [u64; 4] = [136, 144, 299, 500];
+
+#[test]
+fn random_lives_break_no_invariant() {
+    let tally = simulate(1..61, 2, false, &authority().unwrap(), |_| {});
+    assert_eq!(tally.passed, 60, "replay with `cargo simulate --lives 1 --seed N`: {:?}", tally.failed);
+    for kind in EXERCISED {
+        assert!(tally.exercised.contains_key(kind), "no {kind} in {:?}", tally.exercised);
+    }
+}
+
+#[test]
+fn lives_that_failed_in_the_past_now_pass() {
+    let authority = authority().unwrap();
+    for seed in LESSONS {
+        let lived = live(seed, false, &authority);
+        assert_eq!(lived.violation, None, "seed {seed}:\n{}", lived.history.join("\n"));
+    }
+}
 
 #[test]
 fn same_seed_gives_the_same_life() {

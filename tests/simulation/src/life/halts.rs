@@ -167,7 +167,11 @@ impl Life {
         while let Some(rollout) = self.rollout().filter(|rollout| rollout.phase() == RolloutPhase::Aborted) {
             let text = format!("{refusals} {}", status(&rollout));
             let hints = commands_in(&text);
-            if !hints.iter().any(Command::plans) {
+            // A restored coordinator shows a rollout whose target the cluster may have passed.
+            let version = self.site.twin.world().cluster.version;
+            let is_open =
+                |hint: &Command| hint.plans() && !matches!(hint, Command::Apply(target) if *target < version);
+            if !hints.iter().any(is_open) {
                 break;
             }
             let times = |hint: &Command| tried.iter().filter(|one| *one == hint).count();

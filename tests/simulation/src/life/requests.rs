@@ -129,7 +129,10 @@ impl Life {
 
     /// `liftlock replace`, of the machine that is off if there is one.
     pub(super) fn replace(&mut self) -> Checked<Option<String>> {
-        let old = self.off.as_ref().map(|(name, _)| name.clone()).unwrap_or_else(|| self.any_node());
+        let old = match &self.off {
+            Some((name, _)) => name.clone(),
+            None => self.any_node(),
+        };
         let with = self.spare_machine(old.trim_end_matches(char::is_numeric));
         self.start(Request { verb: "replace", wish: Wish::Replace { old, with }, options: Policy::default() })
     }

@@ -4,3 +4,6 @@ pub(super) mod edits;
 pub(super) mod quorum;
 pub(super) mod skew;
 pub(super) mod work;
+
+#[cfg(test)]
+mod tests;
