@@ -6,7 +6,7 @@
 use camino::Utf8PathBuf;
 use liftlock_agent_host::sandbox::Program;
 use liftlock_agent_host::{Host, HostError, HostResult};
-use liftlock_agent_node::edits::{Edits, Patch, diff};
+use liftlock_agent_node::edits::{Edits, Patch, diff, unedited};
 use liftlock_agent_node::kubeadm_config::{self, ClusterConfiguration};
 use liftlock_agent_node::static_pod::StaticPod;
 use liftlock_agent_node::yaml;
@@ -77,11 +77,11 @@ pub(crate) async fn render(
     let running = StaticPod::read(host.files.as_ref(), &host.layout, API_SERVER).await?;
     let running = running.and_then(|pod| tag(&pod.image)?.parse::<KubernetesVersion>().ok());
     let goes_back = running.max(host.packages.binary_version("kubelet").await.ok()) > Some(target.version);
-    let running = running.filter(|running| diff::uncheckable_reason(installed, *running).is_none());
     let manifests = match running {
-        Some(running) => Some(diff::find(host, running).await?),
+        Some(running) => Some(unedited::differences(host, installed, running).await?.unwrap_or_default()),
         None => target.role.is_control_plane().then(Vec::new),
     };
+    let running = running.filter(|running| diff::uncheckable_reason(installed, *running).is_none());
     let patches = Edits::find(host, installed, manifests.as_deref()).await?.unwrap_or_default().patches;
 
     let baseline = input.render(stage, "baseline", KUBEADM.to_owned(), installed, &[]).await;

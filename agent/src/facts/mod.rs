@@ -4,7 +4,7 @@
 use std::fmt::Display;
 
 use liftlock_agent_host::{Host, HostResult, RunningContainer};
-use liftlock_agent_node::edits::{Edits, diff};
+use liftlock_agent_node::edits::{Edits, unedited};
 use liftlock_agent_node::resources::Resources;
 use liftlock_agent_node::{addons, control_plane_folders, edits};
 use liftlock_agent_survey::{self as survey, Api, or_unread};
@@ -99,9 +99,9 @@ pub async fn gather(host: &Host, resources: &Resources) -> NodeFacts {
     let (obstacles, obstacles_unread) = errors.note_with_message(obstacles::find(host).await);
     let (manifests, drift_unread) = match (&cluster, kubeadm_version.parse(), control_plane_version.parse()) {
         (None, ..) => Default::default(),
-        (Some(_), Ok(kubeadm), Ok(running)) => match diff::uncheckable_reason(kubeadm, running) {
-            Some(why) => (Vec::new(), why),
-            None => errors.note_with_message(diff::find(host, running).await),
+        (Some(_), Ok(kubeadm), Ok(running)) => match unedited::differences(host, kubeadm, running).await {
+            Ok(Err(why)) => (Vec::new(), why),
+            found => errors.note_with_message(found.map(Result::unwrap_or_default)),
         },
         (Some(_), ..) => (Vec::new(), "the version of kubeadm or of the API server is unknown".to_owned()),
     };

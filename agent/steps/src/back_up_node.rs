@@ -13,7 +13,7 @@ use liftlock_agent_node::backup::packages::{self, PackageState};
 use liftlock_agent_node::backup::snapshot::SnapshotFacts;
 use liftlock_agent_node::backup::{Backup, Folder, KUBELET_FILES, PATCHES};
 use liftlock_agent_node::control_plane_folders;
-use liftlock_agent_node::edits::{self, Edits, KUBELET_CONFIGURATION, diff};
+use liftlock_agent_node::edits::{self, Edits, KUBELET_CONFIGURATION, diff, unedited};
 use liftlock_proto::message::without_hints;
 use liftlock_proto::plan::Role;
 use liftlock_proto::v1::EditedFile;
@@ -135,7 +135,7 @@ async fn keep_edits(cx: &Context, role: Role, folder: &Folder) -> HostResult<(Ve
         return Ok(Default::default());
     }
     let kubeadm = host.packages.binary_version("kubeadm").await?;
-    let manifests = if role.is_control_plane() { Some(manifests(cx, kubeadm).await?) } else { None };
+    let manifests = if role.is_control_plane() { Some(manifests(cx, folder, kubeadm).await?) } else { None };
     let found = retry_transient(cx, || Edits::find(host, kubeadm, manifests.as_deref())).await?;
     let edits = found.unwrap_or_default();
     for file in &edits.files {
@@ -158,26 +158,30 @@ async fn keep_edits(cx: &Context, role: Role, folder: &Folder) -> HostResult<(Ve
 }
 
 /// Finds the static pod manifests that differ from the manifests that kubeadm would write. Returns
-/// an empty list if the installed kubeadm and the API server have different minor versions.
-async fn manifests(cx: &Context, kubeadm: KubernetesVersion) -> HostResult<Vec<diff::Difference>> {
+/// an empty list if neither the installed kubeadm nor an earlier backup can tell.
+async fn manifests(
+    cx: &Context,
+    folder: &Folder,
+    kubeadm: KubernetesVersion,
+) -> HostResult<Vec<diff::Difference>> {
     let running = static_pods::Manifest::read(cx, "kube-apiserver").await?;
     let Some(running) = running.and_then(|manifest| manifest.version()) else { return Ok(Vec::new()) };
-    if let Some(why) = diff::uncheckable_reason(kubeadm, running) {
-        cx.reporter.remark(
-            cx.step,
-            &format!(
-                "kubeadm will overwrite any edits of the static pod manifests on {}, because the agent \
-                 cannot check for edits. Cause: {}. Hint: Check /etc/kubernetes/manifests on this node for \
-                 edits yourself",
-                cx.node,
-                without_hints(&why)
-            ),
-        );
-        return Ok(Vec::new());
-    }
     // Wait until the API server answers, because kubeadm does not retry its request.
     retry_transient(cx, || cx.host.kube.kubeadm_config_version()).await?;
-    diff::find(&cx.host, running).await
+    match unedited::differences(&cx.host, kubeadm, running).await? {
+        Ok(found) => unedited::record(cx, folder, &found).await.map(|()| found),
+        Err(why) => {
+            let text = format!(
+                "kubeadm will overwrite any edits of the static pod manifests on {}, because the agent \
+                 cannot check for edits. Cause: {}. Hint: Afterwards, compare the manifests with those in {}",
+                cx.node,
+                without_hints(&why),
+                folder.copy_of("/etc/kubernetes/manifests")
+            );
+            cx.reporter.warn(cx.step, &text);
+            Ok(Vec::new())
+        }
+    }
 }
 
 #[async_trait]

@@ -204,6 +204,13 @@ impl File {
             }
             writer => writer.is_none(),
         };
+        if is_edit && self.writer.is_some() {
+            let text = format!(
+                "{} was edited while kubeadm ran, and kubeadm may overwrite the edit. Hint: Check this file afterwards",
+                self.path
+            );
+            cx.reporter.warn(cx.step, &text);
+        }
         if is_edit {
             self.without_plan = now.as_deref().map(|edited| self.merged(edited));
         }

@@ -38,7 +38,8 @@ pub fn uncheckable_reason(kubeadm: KubernetesVersion, running: KubernetesVersion
         format!(
             "the check for manual edits needs kubeadm and the API server to have the same minor version. \
              The node has kubeadm {kubeadm}, but its API server runs {running}. Hint: Install kubeadm {}. \
-             Hint: Or check /etc/kubernetes/manifests on this node for edits yourself",
+             Hint: Or check /etc/kubernetes/manifests on this node for edits yourself, and make them again \
+             afterwards, because kubeadm overwrites them all",
             running.minor_name()
         )
     })

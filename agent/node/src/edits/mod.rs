@@ -23,6 +23,7 @@ mod masking;
 pub mod merge;
 mod pod;
 mod rewritten;
+pub mod unedited;
 pub mod withdrawn;
 use diff::Difference;
 pub use etcd::etcd_folder_refusal;

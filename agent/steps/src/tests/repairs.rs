@@ -278,3 +278,18 @@ fn backup_of_an_earlier_release_still_rolls_the_node_back() {
     roll_back(&leased);
     super::every_step::same(&leased, &before, "after the rollback");
 }
+
+// Invariant: NODE-6
+#[test]
+fn runs_after_an_abort_keep_the_edits_although_kubeadm_is_already_new() {
+    let mut leased = first();
+    edit(&leased, API_SERVER, with_flag);
+    for (plan, token) in [("p-111111111111", 8), ("p-222222222222", 9)] {
+        leased.carry_until(KUBEADM);
+        leased = Leased { plan, ..Leased::new(&leased.twin, "cp1", Role::FirstControlPlane) };
+        leased.lease_again(token);
+    }
+    edit(&leased, API_SERVER, |manifest| manifest.replace(COMMAND, &format!("{COMMAND}    - --v=4\n")));
+    leased.carry_all();
+    assert_contains_all(&leased.read(API_SERVER).unwrap(), &["--profiling=false", "--v=4", ":v1.31.2"]);
+}

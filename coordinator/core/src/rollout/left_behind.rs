@@ -68,7 +68,7 @@ impl Rollout {
                 }
             };
             let has_control_plane = nodes.iter().any(|planned| planned.role.is_control_plane());
-            let drift = ". If the gate `drift` reports the half-upgraded manifests, add `--accept drift`";
+            let drift = ". If the gate `drift` reports only the images of half-upgraded manifests, add `--accept drift`";
             let goes_on = match self.plan.policy.kind {
                 _ if half == UnfinishedWork::Emptied => String::new(),
                 PlanKind::Maintenance(_) => {
