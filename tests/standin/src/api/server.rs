@@ -344,7 +344,14 @@ impl ApiServer {
             "update" => {
                 let updated = self.objects.decide(&key, |known| {
                     as_seen(target, known.ok_or_else(missing)?, text(&body, "/metadata/resourceVersion"))?;
-                    Ok(Decision::Put(body.clone()))
+                    // The status is a subresource, so an update of the object cannot remove it.
+                    let mut after = body.clone();
+                    if let (None, Some(status)) =
+                        (body.get("status"), known.and_then(|known| known.get("status")))
+                    {
+                        after["status"] = status.clone();
+                    }
+                    Ok(Decision::Put(after))
                 })?;
                 Ok(object(200, &updated))
             }
