@@ -1401,7 +1401,7 @@ impl Coordinator {
 
 #[test]
 fn rollout_is_not_resumed_if_a_done_node_has_had_an_unknown_lease() {
-    let (coordinator, mut agents) = running();
+    let (coordinator, agents) = running();
     coordinator.order(&Order::Pause);
     agents[0].ends(&coordinator, 1, "");
     let _ahead = coordinator.connect_with("cp1", 9, None).unwrap();

@@ -84,13 +84,13 @@ struct Life {
 pub fn live(seed: u64, verbose: bool, authority: &Arc<Authority>) -> Lived {
     let mut life = Life::new(seed, verbose, authority);
     let violation = life.go_on().err();
-    let mut lived = Lived { violation, ..life.lived };
-    let mut seen = life.site.invariants.lock();
-    lived.exercised.extend(seen.struck.iter().map(|(kind, count)| (format!("fault {kind}"), *count)));
-    if let Some(story) = seen.story.take() {
-        lived.history = story;
+    let mut outcome = Lived { violation, ..life.lived };
+    let mut invariants = life.site.invariants.lock();
+    outcome.exercised.extend(invariants.struck.iter().map(|(kind, count)| (format!("fault {kind}"), *count)));
+    if let Some(story) = invariants.story.take() {
+        outcome.history = story;
     }
-    lived
+    outcome
 }
 
 impl Life {

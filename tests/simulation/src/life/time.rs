@@ -78,7 +78,9 @@ impl Life {
         let clocks = &mut self.site.twin.world().wall_clock_off_by;
         let ahead = *clocks.entry("coordinator".to_owned()).or_default() + days * DAY_MS;
         clocks.extend(self.site.nodes.keys().map(|node| (node.clone(), ahead)));
-        clocks.values_mut().for_each(|clock| *clock = ahead);
+        for clock in clocks.values_mut() {
+            *clock = ahead;
+        }
     }
 
     /// The coordinator's wall clock.

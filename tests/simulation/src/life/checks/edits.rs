@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use liftlock_model::rules::manifest::MANIFESTS;
 use liftlock_model::{Machine, World};
 
 use crate::violation::{Invariant, Violation};
@@ -67,14 +66,12 @@ impl Edits {
 
     /// The operator goes on despite `warning`, which accepts the loss of the edits that it names.
     pub(crate) fn accept_losses_in(&mut self, warning: &str) {
-        let cannot_tell = warning.contains("whether manifests were edited");
         for ((node, path), entry) in &mut self.0 {
             let name = match entry.edit {
                 Edit::Setting { name, .. } => name.trim_end_matches([':', '=', ' ']),
                 _ => path,
             };
-            let is_named = warning.contains(name) || cannot_tell && path.starts_with(MANIFESTS);
-            entry.may_be_lost |= is_named && warning.contains(node);
+            entry.may_be_lost |= warning.contains(name) && warning.contains(node);
         }
     }
 
