@@ -69,8 +69,13 @@ impl Hold {
                 found: "no other control plane has a connected agent".to_owned(),
             });
         }
-        // If no control plane gets an answer, the outage has begun already.
-        let cluster = report.cluster.as_ref().filter(|cluster| cluster.etcd_members > 0)?;
+        let Some(cluster) = report.cluster.as_ref().filter(|cluster| cluster.etcd_members > 0) else {
+            // A load balancer can send the agents to the broken control plane. If this node's own API
+            // server is ready, the outage has not begun yet.
+            let is_ready = report.agent(&node)?.findings.api_server.as_ref().ok()?.unready.is_empty();
+            let found = "no control plane can report the state of etcd's members".to_owned();
+            return is_ready.then_some(Self::Quorum { node, found });
+        };
         let (members, healthy) = (cluster.etcd_members, cluster.etcd_healthy_members);
         let known = cluster.findings.etcd.iter().flat_map(|etcd| &etcd.members);
         let silent: Vec<_> =

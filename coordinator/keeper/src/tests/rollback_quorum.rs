@@ -71,3 +71,18 @@ fn rollback_repairs_the_member_that_is_down_without_consent() {
     report_etcd(&coordinator, &agents, Some("cp1"));
     assert_eq!(agents[0].grants().len(), 1);
 }
+
+// Invariant: ETCD-1
+#[test]
+fn rollback_of_a_working_control_plane_waits_while_etcd_is_unknown() {
+    let (coordinator, mut agents) = failed(OnFailure::RollBackCluster);
+    for (unready, grants) in [("", 0), ("etcd failed", 1)] {
+        for agent in &agents[..3] {
+            agent.reports(&coordinator, |facts| {
+                facts.cluster = None;
+                unready.clone_into(&mut facts.api_server.as_mut().unwrap().unready);
+            });
+        }
+        assert_eq!(agents[0].grants().len(), grants, "{unready}");
+    }
+}

@@ -144,7 +144,7 @@ async fn rollback_is_refused_while_etcd_needs_the_member_that_it_would_restart()
     fleet.cluster.set_broken("cp3", "etcd", true);
     let silent = |cluster: &Cluster| cluster.etcd.members().iter().any(|member| member.running.is_none());
     fleet.cluster.wait_for("etcd on cp3 to stop", LIMIT, silent).await.unwrap();
-    fails(&fleet, 3, &["rollback", "--cluster"]).await.must_contain(&["no answer from cp3", "api-outage"]);
+    fails(&fleet, 3, &["rollback", "--cluster"]).await.must_contain(&["would have no quorum", "api-outage"]);
     assert_eq!(leases_of(&fleet, "cp1").await.len(), 1);
     run(&fleet, &["rollback", "--cluster", "--accept", "api-outage,data-loss"]).await;
     assert_eq!(leases_of(&fleet, "cp1").await.len(), 2);
