@@ -21,6 +21,7 @@ mod flat_policy;
 pub mod frozen;
 pub mod image;
 pub mod kube_proxy;
+pub mod last_error;
 pub mod left_running;
 pub mod limits;
 pub mod lists;

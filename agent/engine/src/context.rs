@@ -27,6 +27,11 @@ pub trait Reporter: Send + Sync {
     fn waiting(&self, step: &str, line: &str) {
         self.line(step, line);
     }
+    /// Reports a line of output that quotes the error of a program that does not start. Operators see
+    /// it in place of other lines for as long as it is repeated.
+    fn not_starting(&self, step: &str, line: &str) {
+        self.line(step, line);
+    }
     /// Reports a line of output, and also adds it to the rollout's history. For example, a step can
     /// announce what it is about to do.
     fn remark(&self, step: &str, text: &str) {

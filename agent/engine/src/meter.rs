@@ -90,6 +90,10 @@ impl Reporter for Meter {
         self.inner.waiting(step, line);
     }
 
+    fn not_starting(&self, step: &str, line: &str) {
+        self.inner.not_starting(step, line);
+    }
+
     fn remark(&self, step: &str, text: &str) {
         self.inner.remark(step, text);
     }

@@ -185,6 +185,9 @@ impl Engine {
         cx: &Context,
     ) -> Result<(), AttemptError> {
         let before = self.meter.spent();
+        if matches!(self.journal.state().step_state(index), Some(StepState::Started(_))) {
+            runner.recover(cx).await?;
+        }
         let done = runner.check(cx).await? == Observed::Done;
         let runs = self.runs(index);
         if done {
@@ -243,7 +246,12 @@ impl Engine {
         let mut failed = 0;
         loop {
             cx.permit()?;
-            let failure = match runner.undo(&cx, pre).await.map_err(AttemptError::from) {
+            cx.reporter.line(cx.step, &format!("undoing the step {}", cx.step));
+            let undo = async {
+                runner.recover(&cx).await?;
+                runner.undo(&cx, pre).await
+            };
+            let failure = match undo.await.map_err(AttemptError::from) {
                 Ok(()) => break,
                 Err(AttemptError::Stopped(stopped)) => return Err(stopped),
                 Err(AttemptError::Failed(failure)) => failure,
@@ -323,6 +331,7 @@ impl Engine {
 }
 
 async fn run_and_verify(runner: &dyn StepRunner, cx: &Context, pre: &PreState) -> Result<(), AttemptError> {
+    runner.recover(cx).await?;
     runner.run(cx, pre).await?;
     let why = match runner.check(cx).await? {
         Observed::Done => return Ok(()),

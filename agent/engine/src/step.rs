@@ -100,6 +100,11 @@ impl From<LeaseLost> for StepFailure {
 /// the first attempt.
 #[async_trait]
 pub trait StepRunner: Send + Sync {
+    /// Repairs what an interruption has damaged, so that the other methods can trust the node's
+    /// files. The engine calls this before `run` and `undo`, and before it checks an interrupted step.
+    async fn recover(&self, _: &Context) -> Result<(), StepFailure> {
+        Ok(())
+    }
     /// Examines the machine to find out whether the step is done, partly done or not done. The
     /// engine calls this after every crash, so it must be cheap and change nothing.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure>;

@@ -45,6 +45,11 @@ pub trait Files: Send + Sync {
     /// not sync its own writes. Does nothing if the path does not exist. Does not follow links or
     /// cross mount points.
     async fn make_durable(&self, path: &Utf8Path) -> HostResult<()>;
+    /// Syncs everything on the file systems that hold these paths. Use this after a program whose
+    /// files are not known. Skips paths that do not exist.
+    async fn sync_file_systems(&self, paths: &[Utf8PathBuf]) -> HostResult<()>;
+    /// Like [`Files::write`], for a private file in the agent's state folder. This needs no lease.
+    async fn note(&self, path: &Utf8Path, content: &[u8]) -> HostResult<()>;
     /// Replaces a whole file atomically. Writes a temporary file, syncs it, renames it, and syncs
     /// the folder.
     async fn write(&self, permit: &Permit, path: &Utf8Path, content: &[u8], mode: u32) -> HostResult<()>;
@@ -74,7 +79,7 @@ pub trait Files: Send + Sync {
     /// method needs no lease, because only the agent's own folder changes. Returns `None` if `from`
     /// does not exist.
     async fn take(&self, from: &Utf8Path, to: &Utf8Path) -> HostResult<Option<CopiedFile>>;
-    /// Removes a copy that [`Files::take`] made; succeeds if the copy does not exist.
+    /// Removes a file of [`Files::take`] or [`Files::note`]; succeeds if it does not exist.
     async fn discard(&self, taken: &Utf8Path) -> HostResult<()>;
     /// Restores one file from a backup, with its owner and mode. Writes a temporary file beside the
     /// target, syncs it, and renames it.
@@ -95,6 +100,16 @@ pub trait Files: Send + Sync {
     /// Creates a file (0600) that is written piece by piece. The file appears at `path` only when
     /// [`NewFile::finish`] is called.
     async fn create(&self, permit: &Permit, path: &Utf8Path) -> HostResult<Box<dyn NewFile>>;
+}
+
+/// The ID of the machine's current boot.
+pub(crate) async fn boot_id(files: &dyn Files) -> HostResult<String> {
+    // A node in a container mounts its own ID over the kernel's, and the agent's sandbox lacks that mount.
+    let bytes = match files.read(Utf8Path::new("/proc/1/root/proc/sys/kernel/random/boot_id")).await {
+        Ok(Some(of_init)) => of_init,
+        _ => files.read(Utf8Path::new("/proc/sys/kernel/random/boot_id")).await?.unwrap_or_default(),
+    };
+    Ok(String::from_utf8_lossy(&bytes).trim().to_owned())
 }
 
 /// A callback that gets an open file and may read it at any offset. See [`inspected`].

@@ -127,6 +127,11 @@ pub trait Kube: Send + Sync {
     /// The health of the Deployments, `StatefulSets` and `DaemonSets` of all namespaces. Needs
     /// admin.conf.
     async fn workload_health(&self) -> HostResult<Vec<WorkloadHealth>>;
+    /// Names a pod of this workload that does not start, and quotes its error with secrets masked.
+    /// `None` if there is no such pod, or if it cannot be found within seconds. Needs admin.conf.
+    async fn pod_error(&self, _: &WorkloadHealth) -> Option<String> {
+        None
+    }
     /// All pods of the workloads that `wanted` names, or that have a pod on its node. Of a large
     /// `DaemonSet` with a pod on this node, only that pod. Needs admin.conf.
     async fn replicas(&self, wanted: &DescribeReplicas) -> HostResult<ReplicaDescription>;

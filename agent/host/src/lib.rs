@@ -11,7 +11,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use camino::Utf8Path;
 use serde::{Deserialize, Serialize};
 
 pub mod bootstrap_token;
@@ -35,6 +34,7 @@ pub mod sandbox;
 mod system_packages;
 mod tls;
 pub mod trees;
+mod unsynced;
 
 pub use bootstrap_token::BootstrapToken;
 pub use clean_path::clean;
@@ -54,10 +54,13 @@ pub use kube::{
 pub use layout::Layout;
 pub use objects::Objects;
 pub use packages::{Packages, RefreshErrors};
-pub use runtime::{ContainerRuntime, ImageStore, RunningContainer, RuntimeEndpoint, RuntimeStatus};
+pub use runtime::{
+    ContainerRuntime, FailedStart, ImageStore, RunningContainer, RuntimeEndpoint, RuntimeStatus,
+};
 pub use system_packages::{Build, REBOOT_REQUIRED, SystemPackages};
 pub use tls::Tls;
 pub use trees::Trees;
+pub use unsynced::{Leftover, Unsynced};
 
 /// How long a step retries requests by default if the API server does not answer. An outage can
 /// last this long if a control plane upgrades slowly and the load balancer reacts late.
@@ -115,13 +118,7 @@ impl Host {
 
     /// The kernel's identifier of the current boot. Empty if the kernel provides none.
     pub async fn boot_id(&self) -> HostResult<String> {
-        // A node in a container mounts its own ID over the kernel's, and the agent's sandbox lacks that mount.
-        let bytes = match self.files.read(Utf8Path::new("/proc/1/root/proc/sys/kernel/random/boot_id")).await
-        {
-            Ok(Some(of_init)) => of_init,
-            _ => self.files.read(Utf8Path::new("/proc/sys/kernel/random/boot_id")).await?.unwrap_or_default(),
-        };
-        Ok(String::from_utf8_lossy(&bytes).trim().to_owned())
+        files::boot_id(self.files.as_ref()).await
     }
 }
 

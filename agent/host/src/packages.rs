@@ -24,7 +24,7 @@ pub struct RefreshErrors {
 #[async_trait]
 pub trait Packages: Send + Sync {
     /// The installed version of each package: `kubeadm` → `1.19.7-00`. Omits packages that are half
-    /// installed or unconfigured because dpkg was interrupted.
+    /// installed, or whose files a power cut has damaged.
     async fn installed(&self) -> HostResult<BTreeMap<String, String>>;
     /// The Kubernetes versions for which the repositories offer kubeadm, kubelet and kubectl,
     /// oldest first. If each minor version has its own repository, this method also searches the
@@ -61,6 +61,8 @@ pub trait Packages: Send + Sync {
     /// Repairs the packages after an interrupted run of the package manager. Does nothing if all
     /// packages are completely installed.
     async fn repair(&self, permit: &Permit, lines: &dyn Lines) -> HostResult<()>;
+    /// Syncs the installations of an earlier agent process. The methods that install sync their own.
+    async fn make_durable(&self) -> HostResult<()>;
     /// Installs the given Kubernetes version of `packages`. Then puts the packages in `held` back
     /// on hold.
     async fn install(

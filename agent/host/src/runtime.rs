@@ -32,8 +32,22 @@ pub trait ContainerRuntime: Send + Sync {
     async fn has_image(&self, image: &str) -> HostResult<bool>;
     /// Pulls an image.
     async fn pull(&self, image: &str) -> HostResult<()>;
+    /// Removes these images, and the layers of the pulls that began after `since_ms` (milliseconds
+    /// since the Unix epoch) and ended with the runtime's last process. A new pull unpacks them anew.
+    async fn discard_images(&self, images: &[String], since_ms: u64) -> HostResult<()>;
+    /// The containers of static pods and `DaemonSets` that have failed at their last start.
+    async fn failed_starts(&self) -> HostResult<Vec<FailedStart>>;
     /// Returns the runtime's image folder and the size of each image.
     async fn image_store(&self) -> HostResult<ImageStore>;
+}
+
+/// A container that has exited with an error right after its start.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FailedStart {
+    /// Its pod: `kube-system/etcd-cp1`.
+    pub pod: String,
+    /// The error in the container's own words. Secrets are masked.
+    pub error: String,
 }
 
 /// What a container runtime says about itself.

@@ -28,7 +28,8 @@ impl fmt::Display for Build {
     }
 }
 
-/// The system's package manager. Each method that installs first repairs an interrupted run.
+/// The system's package manager. Each method that installs first repairs an interrupted run,
+/// and returns when its files are durable.
 #[async_trait]
 pub trait SystemPackages: Send + Sync {
     /// The first of these packages that is completely installed.
@@ -43,6 +44,10 @@ pub trait SystemPackages: Send + Sync {
     async fn install_build(&self, permit: &Permit, build: &Build, lines: &dyn Lines) -> HostResult<()>;
     /// Installs all updates, except those of these packages and those that the operator holds back.
     async fn update(&self, permit: &Permit, except: &[&str], lines: &dyn Lines) -> HostResult<()>;
+    /// Installs the packages again that an interrupted [`Self::update`] has changed.
+    async fn repair(&self, permit: &Permit, lines: &dyn Lines) -> HostResult<()>;
+    /// The kernels and other packages that a boot needs, if they may be half installed.
+    async fn unbootable(&self) -> HostResult<Vec<String>>;
     /// Whether the system asks for a reboot.
     async fn needs_reboot(&self) -> HostResult<bool>;
 }

@@ -1,4 +1,4 @@
-//! Reads the certificate that a server presents.
+//! Reads the certificate that a server presents, and compares certificates with keys.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -8,9 +8,10 @@ use async_trait::async_trait;
 use liftlock_agent_host::{HostError, HostResult, Tls};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::ring::default_provider;
+use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, SignatureScheme};
 use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::TlsConnector;
 
 use crate::etcd::open_socket;
@@ -32,6 +33,12 @@ impl Tls for RealTls {
             transient: true,
         })?;
         Ok(CertificateDer::from_pem_slice(pem).is_ok_and(|expected| expected == presented))
+    }
+
+    fn is_pair(&self, certificate: &[u8], key: &[u8]) -> bool {
+        let parsed =
+            CertificateDer::from_pem_slice(certificate).ok().zip(PrivateKeyDer::from_pem_slice(key).ok());
+        parsed.is_some_and(|(own, key)| CertifiedKey::from_der(vec![own], key, &default_provider()).is_ok())
     }
 }
 

@@ -18,6 +18,9 @@ const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 /// The share of a message that the health of the workloads may take, in MiB.
 const MAX_HEALTH_MIB: usize = 8;
 
+/// How many `DaemonSets` get the error of a pod quoted.
+const QUOTED: usize = 4;
+
 /// Collects the facts about etcd. The caller passes the current list of etcd's members in
 /// `members`.
 pub(crate) async fn etcd(host: &Host, members: &[EtcdMember]) -> EtcdFacts {
@@ -69,11 +72,33 @@ fn quota_after_upgrade(configured: &[(String, String)], manifest: Option<&Static
 
 /// The health of all workloads.
 pub(crate) async fn health(host: &Host) -> HealthFacts {
-    or_unread(host.kube.workload_health().await.map(within_limit), |facts| &mut facts.unread)
+    let read = async {
+        let all = host.kube.workload_health().await?;
+        Ok(HealthFacts { errors: pod_errors(host, &all).await, ..within_limit(all) })
+    };
+    or_unread(read.await, |facts| &mut facts.unread)
+}
+
+/// Those of `kube-system` come first, because the other pods depend on them.
+async fn pod_errors(host: &Host, all: &[WorkloadHealth]) -> Vec<v1::PodError> {
+    let mut lacking: Vec<_> =
+        all.iter().filter(|one| one.workload.is_daemon_set() && one.missing() > 0).collect();
+    lacking.sort_by_key(|one| one.workload.namespace != "kube-system");
+    let mut errors = Vec::new();
+    for one in lacking.into_iter().take(QUOTED) {
+        errors.push(async move {
+            Some(v1::PodError {
+                text: host.kube.pod_error(one).await?,
+                workload: Some(one.workload.clone().into()),
+            })
+        });
+    }
+    futures::future::join_all(errors).await.into_iter().flatten().collect()
 }
 
 fn within_limit(all: Vec<WorkloadHealth>) -> HealthFacts {
-    let facts = HealthFacts { unread: String::new(), workloads: all.into_iter().map(Into::into).collect() };
+    let facts =
+        HealthFacts { workloads: all.into_iter().map(Into::into).collect(), ..HealthFacts::default() };
     if facts.encoded_len() <= MAX_HEALTH_MIB << 20 {
         return facts;
     }
@@ -81,7 +106,7 @@ fn within_limit(all: Vec<WorkloadHealth>) -> HealthFacts {
         "the cluster has {} workloads, but an agent reports only as many as fit into {MAX_HEALTH_MIB} MiB",
         facts.workloads.len()
     );
-    HealthFacts { unread, workloads: Vec::new() }
+    HealthFacts { unread, ..HealthFacts::default() }
 }
 
 /// kured's locks.

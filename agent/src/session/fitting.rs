@@ -50,7 +50,7 @@ fn shrink(message: &mut Message, why: String) {
             for node in &mut cluster.nodes {
                 (node.labels, node.labels_left_out) = (Vec::new(), true);
             }
-            cluster.health = Some(v1::HealthFacts { unread: why, workloads: Vec::new() });
+            cluster.health = Some(v1::HealthFacts { unread: why, ..v1::HealthFacts::default() });
         }
         Message::Answer(v1::Answer { outcome: Some(outcome), .. }) => {
             if matches!(outcome, Outcome::Reply(Reply { kind: Some(Kind::Workloads(_) | Kind::Replicas(_)) }))

@@ -65,6 +65,10 @@ impl Reporter for LeaseReporter {
         self.push_line(step, line, OutputKind::Waiting);
     }
 
+    fn not_starting(&self, step: &str, line: &str) {
+        self.push_line(step, line, OutputKind::NotStarting);
+    }
+
     fn remark(&self, step: &str, text: &str) {
         self.push_remark(step, text, false);
     }

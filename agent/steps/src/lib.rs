@@ -1,8 +1,8 @@
-//! The steps of a plan, one file per step.
+//! The steps of a plan, one file per step in `steps/`. The other folders hold what steps share.
 //!
 //! A step accesses the machine only through [`Host`](liftlock_agent_host::Host). A step's `check`
 //! method reads the machine's state, never the journal. Some commands leave no visible sign of
-//! their success. After such a command, the step writes a marker file ([`mark`]).
+//! their success. After such a command, the step writes a marker file (`progress/mark.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,84 +12,40 @@ use liftlock_agent_node::kubeadm_addons::{COREDNS, KUBE_PROXY};
 use liftlock_agent_node::resources::Resources;
 use liftlock_proto::step::Step;
 
-mod api;
-mod apply_addons;
-mod back_up_node;
-mod control_plane;
-mod controllers;
-mod delete_node;
-mod displaced;
-mod downgrade_addon;
-mod downgrade_etcd;
-mod drain;
-mod etcd_detour;
-mod etcd_folders;
-mod etcd_quorum_gate;
-mod etcd_snapshot;
-mod etcd_witness;
-mod failed_etcd;
-mod fetch_packages;
-mod fetch_runtime;
-mod heartbeat;
-mod install_kubelet;
-mod install_packages;
-mod kube_proxy_last;
+mod components;
+mod disturbance;
 mod kubeadm;
-mod kubeadm_addons;
-mod kubeadm_downgrade;
-mod kubeadm_join;
-mod kubeadm_reset;
-mod kubeadm_upgrade_apply;
-mod kubeadm_upgrade_node;
-mod kubelet;
-mod late_edits;
-mod load_balancers;
-mod mark;
-mod meanwhile;
-mod measure_space;
-mod missing_manifests;
-mod missing_mirror_pods;
-mod out_of_service;
-mod outdated_mirror_pods;
-mod pending_mirror_pods;
-mod pull_etcd_image;
-mod pull_images;
-mod reboot;
-mod redeploy;
-mod refresh_packages;
-mod remove_etcd_member;
-mod renew_certificates;
-mod restart_kubelet;
-mod restore_cri_socket;
-mod restore_schedulability;
-mod run_hooks;
-mod runtime_package;
-mod seal_protected_paths;
-mod service_forwarder;
-mod shortcuts;
-pub mod signed_packages;
-mod static_pods;
-mod switch_repository;
-mod update_system;
-mod upgrade_etcd;
-mod upgrade_runtime;
-mod useless_api_server;
-mod verify_control_plane;
-mod verify_node;
-mod verify_protected_paths;
-mod volumes;
-mod waiting;
-mod written_files;
-mod written_objects;
+mod progress;
+mod software;
+mod steps;
+mod supervision;
+mod workloads;
+mod written;
 
-use displaced::Displaced;
-use downgrade_addon::DowngradeAddon;
-use etcd_quorum_gate::EtcdQuorumGate;
-use install_packages::InstallPackages;
-use kubeadm_upgrade_apply::KubeadmUpgradeApply;
-pub use measure_space::missing_space;
-use runtime_package::Target;
-use verify_node::VerifyNode;
+use disturbance::quorum::Quorum;
+use software::runtime_package::Target;
+pub use software::signed_packages;
+use steps::maintenance::{reboot, renew_certificates, update_system, upgrade_runtime};
+use steps::membership::{delete_node, kubeadm_join, kubeadm_reset, remove_etcd_member};
+pub use steps::preparation::measure_space::missing_space;
+use steps::preparation::{
+    fetch_packages, fetch_runtime, measure_space, pull_etcd_image, pull_images, refresh_packages,
+};
+use steps::safeguards::etcd_quorum_gate::EtcdQuorumGate;
+use steps::safeguards::verify_node::VerifyNode;
+use steps::safeguards::{
+    back_up_node, drain, etcd_snapshot, restore_schedulability, run_hooks, seal_protected_paths,
+    verify_control_plane, verify_protected_paths,
+};
+use steps::undo::downgrade_addon::DowngradeAddon;
+use steps::undo::{downgrade_etcd, kubeadm_downgrade, restore_cri_socket};
+use steps::upgrade::install_packages::InstallPackages;
+use steps::upgrade::kubeadm_upgrade_apply::KubeadmUpgradeApply;
+use steps::upgrade::{
+    apply_addons, install_kubelet, kubeadm_upgrade_node, redeploy, restart_kubelet, switch_repository,
+    upgrade_etcd,
+};
+use workloads::displaced::Displaced;
 
 #[cfg(test)]
 mod tests;
@@ -105,7 +61,7 @@ pub fn runner(step: &Step, resources: &Resources) -> Option<Box<dyn StepRunner>>
         | Step::PullEtcdImage { .. }
         | Step::FetchRuntime { .. }
         | Step::MeasureSpace { .. } => return None,
-        Step::EtcdQuorumGate { allow_api_outage } => Box::new(EtcdQuorumGate { allow_api_outage }),
+        Step::EtcdQuorumGate { allow_api_outage } => Box::new(EtcdQuorumGate(Quorum { allow_api_outage })),
         Step::EtcdSnapshot {} => Box::new(etcd_snapshot::EtcdSnapshot),
         Step::BackUpNode { role } => Box::new(back_up_node::BackUpNode { role }),
         Step::SealProtectedPaths {} => Box::new(seal_protected_paths::SealProtectedPaths),
@@ -147,7 +103,7 @@ pub fn runner(step: &Step, resources: &Resources) -> Option<Box<dyn StepRunner>>
         Step::Redeploy { version, command, allow_api_outage } => Box::new(redeploy::Redeploy {
             version,
             command,
-            gate: EtcdQuorumGate { allow_api_outage },
+            quorum: Quorum { allow_api_outage },
             replacement: resources.redeploy.clone(),
         }),
         Step::KubeadmJoin { version, role, ignore_preflight_errors } => {
@@ -178,10 +134,10 @@ pub fn runner(step: &Step, resources: &Resources) -> Option<Box<dyn StepRunner>>
         }),
         Step::UpdateSystem {} => Box::new(update_system::UpdateSystem),
         Step::Reboot { only_if_needed, allow_api_outage } => {
-            Box::new(reboot::Reboot { only_if_needed, gate: EtcdQuorumGate { allow_api_outage } })
+            Box::new(reboot::Reboot { only_if_needed, quorum: Quorum { allow_api_outage } })
         }
         Step::RenewCertificates { allow_api_outage } => {
-            Box::new(renew_certificates::RenewCertificates(EtcdQuorumGate { allow_api_outage }))
+            Box::new(renew_certificates::RenewCertificates(Quorum { allow_api_outage }))
         }
         Step::RestoreSchedulability {} => Box::new(restore_schedulability::RestoreSchedulability {
             displaced: Displaced::new(&resources.adviser),
@@ -195,7 +151,7 @@ pub fn runner(step: &Step, resources: &Resources) -> Option<Box<dyn StepRunner>>
             Box::new(run_hooks::RunHooks { moment, hooks, from_version, version, commands })
         }
     };
-    Some(runner)
+    Some(Box::new(supervision::Supervised(runner)))
 }
 
 /// Returns the implementation of `step` if the step is a preparation. A preparation is a step that

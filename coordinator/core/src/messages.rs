@@ -3,7 +3,7 @@
 use liftlock_proto::blocked::OnBlocked;
 use liftlock_proto::message;
 use liftlock_proto::name::{FencingToken, NodeName};
-use liftlock_proto::plan::{Plan, PlannedNode};
+use liftlock_proto::plan::{Plan, PlannedNode, Purpose};
 use liftlock_proto::strategy::Part;
 use liftlock_proto::v1;
 
@@ -37,6 +37,8 @@ pub struct Live {
     pub last_output: String,
     /// What that line says about the node.
     pub last_output_kind: v1::OutputKind,
+    /// The step that has printed that line.
+    pub last_output_step: String,
     /// The time at which the node last made progress under its lease, in milliseconds since the
     /// Unix epoch; 0 without a lease.
     pub progressed_at_ms: u64,
@@ -196,13 +198,18 @@ fn node(plan: &Plan, planned: &PlannedNode, state: &NodeState, live: Live) -> v1
         NodeState::RolledBack { .. } => v1::NodePhase::RolledBack,
         NodeState::Gone => v1::NodePhase::Gone,
     };
-    let last = Last::of(planned, state);
+    let mut last = Last::of(planned, state);
     let steps = match state {
         NodeState::Leased { purpose, .. } | NodeState::Failed { purpose, .. } => {
             &under_lease(plan, planned, *purpose).0
         }
         _ => &planned.steps,
     };
+    // A rollback reports a step only when it is undone, so only its output tells the current one.
+    if matches!(state, NodeState::Leased { purpose: Purpose::RollBack, .. }) {
+        last.step =
+            (0..).zip(steps).find(|(_, step)| step.name() == live.last_output_step).map(|(index, _)| index);
+    }
     let step = last.step.and_then(|index| steps.get(usize::try_from(index).ok()?));
     v1::RolloutNode {
         name: planned.name.to_string(),

@@ -16,10 +16,10 @@ use super::facts::Cluster;
 use super::{Keeper, Result, State};
 
 impl Keeper {
-    /// Stores the health of the workloads, if no node has had a lease yet. The start of the rollout
+    /// Stores the health of the workloads, if the next lease needs this. The start of the rollout
     /// would be too early, because a maintenance window may open days later.
     pub(super) fn record_baseline(&self, state: &mut State) -> Result<()> {
-        if state.rollout().is_none_or(Rollout::has_started_a_node) {
+        if !state.rollout().is_some_and(Rollout::needs_baseline) {
             return Ok(());
         }
         match state.workload_health(|_| true) {
@@ -49,6 +49,9 @@ impl State {
             Hold::by_kured(cluster.facts.kured.as_ref()?, |name| cluster.inventory.nodes.contains_key(name))
         };
         let objects = newest.map(|cluster| cluster.facts.objects.as_slice()).unwrap_or_default();
+        let errors = newest
+            .and_then(|cluster| Some(cluster.facts.health.as_ref()?.errors.as_slice()))
+            .unwrap_or_default();
         let by_checks = || {
             Some(Hold::Gate {
                 name: HEALTH_CHECKS.name,
@@ -57,7 +60,7 @@ impl State {
         };
         by_kured()
             .or_else(|| self.held_by_storage(rollout, next, settled_at_ms))
-            .or_else(|| Hold::by_workloads(next, self.worse_workloads(rollout)))
+            .or_else(|| Hold::by_workloads(next, self.worse_workloads(rollout), errors))
             .or_else(by_checks)
     }
 

@@ -15,6 +15,9 @@ use super::{Keeper, KeeperError, Result};
 /// The default time that a lease lasts without renewal, in milliseconds.
 pub const LEASE_TTL_MS: u32 = 30_000;
 
+/// How long the report that a program does not start holds, in milliseconds. Agents repeat it every 5 s.
+const NOT_STARTING_MS: u64 = 12_000;
+
 /// The latest signs of life from the agents. They have a lock of their own.
 pub(super) struct Heartbeats {
     lease_ttl_ms: AtomicU32,
@@ -25,6 +28,10 @@ pub(super) struct Heartbeats {
 struct Latest {
     at_ms: u64,
     output: Option<(v1::OutputKind, String)>,
+    /// The step that has printed the last line.
+    step: String,
+    /// The last report that a program does not start, and its time.
+    not_starting: Option<(u64, String)>,
 }
 
 impl Default for Heartbeats {
@@ -48,11 +55,34 @@ impl Heartbeats {
     }
 
     pub(super) fn last_output(&self, node: &NodeName) -> Option<(v1::OutputKind, String)> {
-        self.latest().get(node)?.output.clone()
+        let all = self.latest();
+        let latest = all.get(node)?;
+        match &latest.not_starting {
+            Some((at_ms, line)) if latest.at_ms.abs_diff(*at_ms) < NOT_STARTING_MS => {
+                Some((v1::OutputKind::NotStarting, line.clone()))
+            }
+            _ => latest.output.clone(),
+        }
+    }
+
+    pub(super) fn last_output_step(&self, node: &NodeName) -> String {
+        self.latest().get(node).map(|latest| latest.step.clone()).unwrap_or_default()
+    }
+
+    fn take_output(&self, node: &NodeName, line: &v1::OutputLine, at_ms: u64) {
+        let mut all = self.latest();
+        let latest = all.entry(node.clone()).or_default();
+        (latest.at_ms, latest.step) = (at_ms, clipped(&line.step));
+        match frozen::output_kind(line.kind(), &line.line) {
+            v1::OutputKind::NotStarting => latest.not_starting = Some((at_ms, clipped(&line.line))),
+            kind => latest.output = Some((kind, clipped(&line.line))),
+        }
     }
 
     pub(super) fn forget_output(&self) {
-        self.latest().values_mut().for_each(|latest| latest.output = None);
+        self.latest()
+            .values_mut()
+            .for_each(|latest| *latest = Latest { at_ms: latest.at_ms, ..Latest::default() });
     }
 
     fn latest(&self) -> MutexGuard<'_, BTreeMap<NodeName, Latest>> {
@@ -89,8 +119,25 @@ impl Keeper {
 
     /// Shows operators this line as the newest output of a node. Never waits.
     pub fn show_output(&self, node: &NodeName, line: &v1::OutputLine) {
-        let output = Some((frozen::output_kind(line.kind(), &line.line), clipped(&line.line)));
-        self.heartbeats.latest().insert(node.clone(), Latest { at_ms: self.clock.unix_ms(), output });
+        self.heartbeats.take_output(node, line, self.clock.unix_ms());
         self.announce();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use v1::OutputKind::{NotStarting, Text};
+
+    use super::*;
+
+    #[test]
+    fn error_of_a_program_outlasts_other_lines_until_the_agent_stops_repeating_it() {
+        let (heartbeats, node) = (Heartbeats::default(), "cp1".parse().unwrap());
+        for (at_ms, kind, shown) in
+            [(0, NotStarting, NotStarting), (4_000, Text, NotStarting), (13_000, Text, Text)]
+        {
+            heartbeats.take_output(&node, &v1::OutputLine { kind: kind.into(), ..Default::default() }, at_ms);
+            assert_eq!(heartbeats.last_output(&node).unwrap().0, shown);
+        }
     }
 }

@@ -352,6 +352,7 @@ impl State {
             absent_since_ms: if connected { 0 } else { self.sessions.absent_since_ms(node) },
             last_output,
             last_output_kind,
+            last_output_step: lease.map(|_| self.heartbeats.last_output_step(node)).unwrap_or_default(),
             progressed_at_ms: lease.map_or(0, |lease| last_progress_ms(self.saved.history_of(lease.token))),
         }
     }

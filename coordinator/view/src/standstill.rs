@@ -223,6 +223,11 @@ impl RolloutNodeView {
                 ),
             ),
             DelayKind::CommandRuns => (Cause::CommandRuns, format!("on {name}, {output}"), String::new()),
+            DelayKind::NotStarting => (
+                Cause::NotStarting,
+                format!("on {name}, {output}"),
+                "Fix the cause. The step continues if the program starts in time.".to_owned(),
+            ),
             DelayKind::DrainBlocked => (
                 Cause::DrainBlocked,
                 format!("the drain of {name} is blocked. Last state: {output}"),
@@ -283,6 +288,22 @@ mod tests {
     fn at(step: &str, minutes: u64) -> v1::RolloutNode {
         let progressed_at_ms = minutes_ago(minutes);
         v1::RolloutNode { step: step.to_owned(), progressed_at_ms, ..node("w1", v1::NodePhase::Leased) }
+    }
+
+    #[test]
+    fn program_that_does_not_start_is_quoted_at_once_in_both_directions() {
+        for phase in [v1::RolloutPhase::Running, v1::RolloutPhase::RollingBack] {
+            let (last_output, kind) = ("the kubelet does not start".to_owned(), v1::OutputKind::NotStarting);
+            let line = line(
+                phase,
+                "",
+                v1::RolloutNode { last_output, last_output_kind: kind.into(), ..at("verify-node", 0) },
+            );
+            assert!(
+                line.starts_with("STUCK") && line.contains("on w1, the kubelet does not start"),
+                "{line}"
+            );
+        }
     }
 
     fn absent(minutes: u64, node: v1::RolloutNode) -> v1::RolloutNode {

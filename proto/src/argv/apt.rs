@@ -85,6 +85,11 @@ pub fn dpkg_configure() -> Argv {
     argv(&["dpkg", "--configure", "--pending", "--force-confdef", "--force-confold"])
 }
 
+/// `dpkg --verify`: lists the files of a package that have changed or are missing.
+pub fn dpkg_verify(package: &str) -> Argv {
+    argv(&["dpkg", "--verify", package])
+}
+
 /// `dpkg --audit`: lists packages that are only partly installed. Prints nothing if there are none.
 pub fn dpkg_audit() -> Argv {
     argv(&["dpkg", "--audit"])

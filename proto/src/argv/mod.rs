@@ -60,6 +60,24 @@ pub fn ctr_import(archive: &str) -> Argv {
     argv(&["ctr", "--namespace", "k8s.io", "images", "import", archive])
 }
 
+/// `ctr leases`: lists or deletes the leases that keep containerd from collecting layers.
+pub fn ctr_leases(socket: &str, arguments: &[&str]) -> Argv {
+    [argv(&["ctr", "--address", socket, "--namespace", "k8s.io", "leases"]), argv(arguments)].concat()
+}
+
+/// Makes an installation by apt, dnf or zypper unpack packages again that count as installed.
+pub fn reinstalling(mut install: Argv) -> Argv {
+    let verb: &[&str] = match install.first().map(String::as_str) {
+        Some("dnf") => &["reinstall"],
+        Some("zypper") => &["install", "--force"],
+        _ => &["install", "--reinstall"],
+    };
+    if let Some(at) = install.iter().position(|word| word == "install") {
+        install.splice(at..=at, argv(verb));
+    }
+    install
+}
+
 /// `kubelet --version`: prints the kubelet's version.
 pub fn kubelet_version() -> Argv {
     argv(&["kubelet", "--version"])

@@ -46,6 +46,11 @@ pub fn rpm_verify(package: &str) -> Argv {
     argv(&["rpm", "--verify", "--nodeps", "--noscripts", "--noconfig", "--nomtime", package])
 }
 
+/// `rpm --query --provides`: lists the capabilities of an installed package.
+pub fn rpm_provides(package: &str) -> Argv {
+    argv(&["rpm", "--query", "--provides", package])
+}
+
 /// `rpm --checksig`: checks a package file against the digests that the file contains.
 pub fn rpm_check(file: &str) -> Argv {
     argv(&["rpm", "--checksig", "--nosignature", file])

@@ -55,6 +55,17 @@ pub fn systemctl_restart(service: &str) -> Argv {
     argv(&["systemctl", "restart", &format!("{service}.service")])
 }
 
+/// `systemctl try-restart kubelet.service`: leaves a kubelet alone that has been stopped.
+pub fn systemctl_try_restart_kubelet() -> Argv {
+    argv(&["systemctl", "try-restart", "kubelet.service"])
+}
+
+/// `journalctl`: prints the last lines that a service itself has logged, without those of systemd.
+pub fn journalctl_last_words(service: &str) -> Argv {
+    let unit = format!("_SYSTEMD_UNIT={service}.service");
+    argv(&["journalctl", &unit, "--lines=300", "--output=cat", "--no-pager", "--quiet"])
+}
+
 /// `systemctl reboot`: returns as soon as the shutdown has begun.
 pub fn systemctl_reboot() -> Argv {
     argv(&["systemctl", "reboot"])

@@ -19,7 +19,7 @@ impl World {
         self.change(node, |machine| machine.units.insert(SHELL.to_owned(), unit));
         finish(self, node);
         let ended = self.change(node, |machine| {
-            machine.unsynced.clear();
+            machine.page_cache.sync_all();
             machine.units.remove(SHELL)
         });
         ended.flatten().is_some_and(|unit| unit.failure.is_none())
@@ -27,7 +27,10 @@ impl World {
 
     /// Installs a package of Kubernetes, and holds it.
     pub fn install_by_hand(&mut self, node: &str, package: &str, version: KubernetesVersion) {
-        self.change(node, |machine| machine.packages.insert(package.to_owned(), Package::held(version)));
+        self.change(node, |machine| {
+            machine.torn_packages.remove(package);
+            machine.packages.insert(package.to_owned(), Package::held(version))
+        });
     }
 
     /// `kubectl cordon`, or `kubectl uncordon`. The field then has another manager than Liftlock.

@@ -31,6 +31,9 @@ const STATIC_POD_LIMIT: Duration = Duration::from_mins(5);
 /// How long the simulated kubeadm takes to pull images, even if no image is missing.
 const PULL: Duration = Duration::from_secs(2);
 
+/// How long a new kubelet needs to get its certificate.
+const BOOTSTRAP: Duration = Duration::from_secs(2);
+
 /// One action of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Op {
@@ -105,16 +108,24 @@ impl Op {
             match self {
                 Self::Unpack(_, version) => {
                     *package = Package { version: version.clone(), configured: false, held: false };
+                    machine.torn_packages.remove(name);
+                    machine.page_cache.packages.insert(name.clone());
                 }
                 Self::Configure(_) => package.configured = true,
-                _ => package.held = true,
+                _ => {
+                    package.held = true;
+                    machine.pending_holds.remove(name);
+                }
             }
         }
         match self {
             Self::ImportImages(version) => {
                 let images = Release(*version).images(Release(*version).registry());
-                let missing = &machine.unpullable;
-                machine.images.extend(images.into_iter().filter(|image| !missing.contains(image)));
+                let missing = machine.unpullable.clone();
+                images
+                    .iter()
+                    .filter(|image| !missing.contains(*image))
+                    .for_each(|image| machine.unpack_image(image));
             }
             Self::ReadLists => machine.read_lists(),
             Self::InstallRuntime(version) => machine.runtime.installed.clone_from(version),
@@ -122,7 +133,7 @@ impl Op {
             Self::UpdateSystem => machine.disk.put(NEW_KERNEL, "", 0o644),
             Self::Reboot => {
                 machine.reboots = true;
-                machine.unsynced.clear();
+                machine.page_cache.sync_all();
                 world.strike(node, Fault::PowerFails);
             }
             _ => {}
@@ -216,6 +227,7 @@ impl NodeTwin {
             match &op {
                 Op::Common(Action::Say(line)) => lines.line(line),
                 Op::Common(Action::PullImages(_)) => self.sleep(PULL).await,
+                Op::Common(Action::AwaitCredentials) => self.sleep(BOOTSTRAP).await,
                 Op::Elapse(duration) => self.sleep(*duration).await,
                 Op::Common(Action::AwaitStaticPod(component))
                     if self.wait(STATIC_POD_LIMIT, come).await.is_none() =>
@@ -295,7 +307,12 @@ pub(super) fn script(world: &mut World, node: &str, argv: &Argv) -> Result<Vec<O
             Ok(kubeadm::script(world, node, arguments)?.into_iter().map(Op::Common).collect())
         }
         ["systemctl", "daemon-reload"] => Ok(vec![Op::DaemonReload]),
-        ["systemctl", "restart", "kubelet.service"] => Ok(vec![Action::RestartKubelet.into()]),
+        ["systemctl", "try-restart", _] if world.machine(node).is_none_or(|it| it.kubelet.is_none()) => {
+            Ok(Vec::new())
+        }
+        ["systemctl", "restart" | "try-restart", "kubelet.service"] => {
+            Ok(vec![Action::RestartKubelet.into()])
+        }
         ["systemctl", "restart", "containerd.service" | "crio.service"] => Ok(vec![Op::RestartRuntime]),
         ["systemctl", "reboot"] => Ok(vec![Op::Reboot]),
         ["systemctl", "stop", "kubelet.service"] => Ok(vec![Action::StopKubelet.into()]),

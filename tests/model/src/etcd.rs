@@ -96,13 +96,18 @@ impl Etcd for NodeTwin {
     /// Both ids are 1, unless a test writes `member/cluster-id` or `member/member-id`.
     async fn get(&self, key: &str) -> HostResult<EtcdValue> {
         let folder = self.etcd_folder().await?;
+        // Each member's disk holds only what its own agent has put.
+        let replicated = self.world(|world| {
+            let mut others = world.machines().filter(|machine| machine.name != self.name);
+            others.find_map(|machine| machine.disk.read(&key_file(&folder, key)).map(<[u8]>::to_vec))
+        });
         self.machine(|machine| {
             let id =
                 |file: &str| String::from_utf8_lossy(machine.disk.read(&folder.join(file))?).parse().ok();
             EtcdValue {
                 cluster_id: id("member/cluster-id").unwrap_or(1),
                 member_id: id("member/member-id").unwrap_or(1),
-                value: machine.disk.read(&key_file(&folder, key)).map(<[u8]>::to_vec),
+                value: machine.disk.read(&key_file(&folder, key)).map(<[u8]>::to_vec).or(replicated),
             }
         })
     }

@@ -13,7 +13,7 @@ pub enum Fault {
     /// The agent's process ends. Its commands continue.
     AgentDies,
     /// The machine loses power: the agent, its commands, the kubelet and the containers stop at
-    /// once.
+    /// once. Each unsynced file suffers its own [`Loss`](crate::Loss).
     PowerFails,
 }
 

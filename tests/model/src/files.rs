@@ -12,6 +12,7 @@ use super::children::file_error;
 use super::disk::File;
 use super::fault::Fault;
 use super::node::NodeTwin;
+use super::runtime::IMAGES;
 
 impl NodeTwin {
     /// Writes a file if its folder exists.
@@ -26,7 +27,7 @@ impl NodeTwin {
                 machine.disk.put(path, file.content, file.mode);
                 // This write replaces the file and syncs it to the disk, so the file no longer
                 // counts as unsynced.
-                machine.unsynced.remove(path.as_str());
+                machine.page_cache.sync(path);
             });
         })
         .await
@@ -96,9 +97,22 @@ impl Files for NodeTwin {
     }
 
     async fn make_durable(&self, path: &Utf8Path) -> HostResult<()> {
-        self.machine(|machine| {
-            machine.unsynced.retain(|unsynced, _| !Utf8Path::new(unsynced).starts_with(path));
-        })
+        self.machine(|machine| machine.page_cache.sync(path))
+    }
+
+    async fn sync_file_systems(&self, paths: &[Utf8PathBuf]) -> HostResult<()> {
+        let failed = || file_error("cannot sync", "/".into(), ErrorKind::StorageFull);
+        if paths.iter().any(|path| path == IMAGES)
+            && self.machine(|machine| !machine.page_cache.images.is_empty())?
+        {
+            self.change("sync the images", failed, |_| ()).await?;
+            self.machine(|machine| machine.page_cache.images.clear())?;
+        }
+        Ok(())
+    }
+
+    async fn note(&self, path: &Utf8Path, content: &[u8]) -> HostResult<()> {
+        self.put(path, File { content: content.into(), mode: 0o600 }).await
     }
 
     async fn write(&self, _: &Permit, path: &Utf8Path, content: &[u8], mode: u32) -> HostResult<()> {

@@ -191,22 +191,21 @@ pub(super) fn apply(world: &mut World, node: &str, unit: &str, action: &Action) 
 
 impl Machine {
     /// Writes a file without syncing it. As with open(2), an existing file keeps its mode.
-    fn write(&mut self, path: &Utf8Path, content: &str, now: Duration) {
+    fn write(&mut self, path: &Utf8Path, content: &str) {
         let mode = self.disk.file(path).map_or(0o600, |file| file.mode);
-        self.disk.put(path, content, mode);
-        self.unsynced.insert(path.to_string(), now);
+        self.unsynced(path, |machine| machine.disk.put(path, content, mode));
     }
 
     /// Carries out an action that concerns only this machine.
     pub(super) fn carry_out(&mut self, action: &Action, now: Duration) {
         match action {
             Action::MakeFolder(path) => self.disk.make_folder(path, 0o700),
-            Action::WriteFile(path, content) => self.write(path, content, now),
+            Action::WriteFile(path, content) => self.write(path, content),
             Action::Copy(from, to) => {
                 for (path, file) in self.disk.below(from) {
                     if let Ok(rest) = path.strip_prefix(from) {
                         let to = if rest.as_str().is_empty() { to.clone() } else { to.join(rest) };
-                        self.disk.put(to, file.content, file.mode);
+                        self.unsynced(&to, |machine| machine.disk.put(&to, file.content, file.mode));
                     }
                 }
             }
@@ -217,7 +216,7 @@ impl Machine {
                     self.disk.make_folder(path, mode);
                 }
             }
-            Action::WriteAuthority(path) => self.write(path, CA, now),
+            Action::WriteAuthority(path) => self.write(path, CA),
             Action::IssueCertificates(component) => {
                 let path = match *component {
                     "etcd" => format!("{PKI}/etcd/server.crt"),
@@ -225,18 +224,24 @@ impl Machine {
                     _ => format!("/etc/kubernetes/{}.conf", component.trim_start_matches("kube-")),
                 };
                 let content = format!("issued by kubeadm {:?}", self.unpacked("kubeadm"));
-                self.write(path.as_str().into(), &self.dated(&content, now), now);
+                let (path, content) = (Utf8Path::new(&path), self.dated(&content, now));
+                if path.extension() == Some("crt") {
+                    self.write(&path.with_extension("key"), &Self::key_of(&content));
+                    self.write(path, &content);
+                } else {
+                    self.write(path, &(content + "\n"));
+                }
             }
             Action::MoveManifest(from, to) => {
-                self.disk.rename(from, to);
-                self.unsynced.insert(to.to_string(), now);
+                let manifest = if from.starts_with(MANIFESTS) { from } else { to };
+                self.unsynced(manifest, |machine| _ = machine.disk.rename(from, to));
             }
             Action::AwaitCredentials => {
                 let is_control_plane = self.manifest("kube-apiserver").is_some();
                 let server = api_server(if is_control_plane { &self.name } else { "cluster" });
                 let content =
                     format!("clusters:\n- cluster:\n    server: {server}\nusers:\n- name: {}\n", self.name);
-                self.write(KUBELET_CONF.into(), &content, now);
+                self.write(KUBELET_CONF.into(), &content);
             }
             Action::StopKubelet => self.kubelet = None,
             Action::StopContainers => self.containers.clear(),
@@ -254,10 +259,11 @@ fn renew_certificates(machine: &Machine, now: Duration) -> Result<Vec<Action>, S
             return Err(format!("failed to load existing certificate {name}"));
         }
         if machine.disk.exists(format!("{PKI}/{key}").as_str().into()) {
-            actions.extend(
-                [String::new(), machine.dated(RENEWED, now)]
-                    .map(|content| Action::WriteFile(path.clone(), content)),
-            );
+            let new = machine.dated(RENEWED, now);
+            for (path, content) in [(path.with_extension("key"), Machine::key_of(&new)), (path, new)] {
+                actions
+                    .extend([String::new(), content].map(|content| Action::WriteFile(path.clone(), content)));
+            }
         }
     }
     Ok(actions)

@@ -47,6 +47,7 @@ pub mod memory_disk;
 mod node;
 mod objects;
 mod packages;
+mod page_cache;
 pub mod redeploy;
 pub mod rules;
 mod runtime;
@@ -63,6 +64,7 @@ pub use fault::{Fault, SnapshotFault, Watch};
 pub use machine::{Clients, Machine, NEW_KERNEL, RENEWED};
 use node::NodeTwin;
 pub use objects::Stored;
+pub use page_cache::{Loss, PageCache};
 pub use rules::patches;
 pub use world::{Picture, World};
 

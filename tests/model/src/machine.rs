@@ -9,6 +9,7 @@ use liftlock_proto::version::KubernetesVersion;
 
 use super::children::Op;
 use super::disk::Disk;
+use super::page_cache::PageCache;
 use super::runtime_service::Runtime;
 use crate::rules::manifest::{self, image_of, pod_uid};
 use crate::rules::membership::PKI;
@@ -141,9 +142,18 @@ pub struct Machine {
     pub reboots: bool,
     /// The running kubelet. `None` if it is stopped.
     pub kubelet: Option<Kubelet>,
-    /// The files that are not synced to the disk yet. Each value is the time at which a command
-    /// wrote or moved the file.
-    pub unsynced: BTreeMap<String, Duration>,
+    /// What has not reached the disk yet.
+    pub page_cache: PageCache,
+    /// The packages that count as installed, but whose files are damaged.
+    pub torn_packages: BTreeSet<String>,
+    /// The images that count as present, but whose programs crash.
+    pub torn_images: BTreeSet<String>,
+    /// The packages that the agent must hold again, because its installation has removed their hold.
+    pub(super) pending_holds: BTreeSet<String>,
+    /// Whether a kernel is half installed.
+    pub is_unbootable: bool,
+    /// The static pods that have failed to start, with their errors. Only a new kubelet tries again.
+    pub backing_off: BTreeMap<String, String>,
     /// The containers of static pods by name.
     pub containers: BTreeMap<String, Container>,
     /// Old containers that are still stopping. Each entry has the component, the image, and the
@@ -202,6 +212,29 @@ impl Machine {
     pub(super) fn certificate(&self, component: &str) -> Vec<u8> {
         let name = if component == "etcd" { "etcd/server.crt" } else { "apiserver.crt" };
         self.disk.read(format!("{PKI}/{name}").as_str().into()).unwrap_or_default().to_vec()
+    }
+
+    /// The key that kubeadm writes with this certificate.
+    pub fn key_of(certificate: &str) -> String {
+        format!("the key of {certificate}")
+    }
+
+    /// What a static pod's container would log before it exits, if it cannot start.
+    pub(super) fn error_at_start(&self, component: &str, image: &str) -> Option<String> {
+        let name = match component {
+            _ if self.torn_images.contains(image) => return Some("bus error".to_owned()),
+            "etcd" => "etcd/server",
+            "kube-apiserver" => "apiserver",
+            _ => return None,
+        };
+        let paths = ["crt", "key"].map(|kind| Utf8PathBuf::from(format!("{PKI}/{name}.{kind}")));
+        let [certificate, key] =
+            paths.each_ref().map(|path| self.disk.read(path).map(String::from_utf8_lossy));
+        // What tests and people write is taken to be valid.
+        let is_suspect = paths.iter().any(|path| self.is_torn(path) || self.disk.read(path) == Some(b""));
+        (is_suspect
+            && certificate.zip(key).is_none_or(|(certificate, key)| key != Self::key_of(&certificate)))
+        .then(|| format!("cannot load {PKI}/{name}.key"))
     }
 
     /// The version of a package's unpacked files.
@@ -362,6 +395,7 @@ impl Machine {
     pub(super) fn start_kubelet(&mut self, now: Duration) {
         let version = self.unpacked("kubelet");
         self.starts += 1;
+        self.backing_off.clear();
         self.kubelet = version.map(|version| Kubelet {
             pid: 1000 + self.starts,
             started: now,

@@ -22,13 +22,18 @@ impl NodeTwin {
     /// Runs the simulated package manager. After a restart of the agent, an earlier run may still
     /// hold dpkg's lock. In that case the earlier run is finished first.
     pub(super) async fn apt(&self, what: &str, ops: Vec<Op>, lines: &dyn Lines) -> HostResult<()> {
+        self.wait_for_apt()?;
+        let argv = vec!["apt-get".to_owned(), what.to_owned()];
+        self.child(&format!("apt-{what}"), &argv, |_, _| Ok(ops), SILENCE, lines).await
+    }
+
+    fn wait_for_apt(&self) -> HostResult<()> {
         let is_apt = |unit: &String| unit.starts_with("apt");
         if self.machine(|machine| machine.units.keys().any(is_apt))? {
             self.world(|world| children::finish(world, &self.name));
             self.machine(|machine| machine.units.retain(|unit, _| !is_apt(unit)))?;
         }
-        let argv = vec!["apt-get".to_owned(), what.to_owned()];
-        self.child(&format!("apt-{what}"), &argv, |_, _| Ok(ops), SILENCE, lines).await
+        Ok(())
     }
 }
 
@@ -36,7 +41,10 @@ impl NodeTwin {
 impl Packages for NodeTwin {
     async fn installed(&self) -> HostResult<BTreeMap<String, String>> {
         self.machine(|machine| {
-            let configured = machine.packages.iter().filter(|(_, package)| package.configured);
+            let is_whole =
+                |name| !machine.torn_packages.contains(name) && !machine.pending_holds.contains(name);
+            let configured =
+                machine.packages.iter().filter(|(name, package)| package.configured && is_whole(*name));
             configured.map(|(name, package)| (name.clone(), package.version.clone())).collect()
         })
     }
@@ -61,7 +69,10 @@ impl Packages for NodeTwin {
 
     async fn held(&self) -> HostResult<Vec<String>> {
         self.machine(|machine| {
-            let held = machine.packages.iter().filter(|(_, package)| package.held);
+            let held = machine
+                .packages
+                .iter()
+                .filter(|(name, package)| package.held || machine.pending_holds.contains(*name));
             held.map(|(name, _)| name.clone()).collect()
         })
     }
@@ -165,7 +176,14 @@ impl Packages for NodeTwin {
         let unpack = packages.iter().map(|(name, version)| Op::Unpack(name.clone(), version.clone()));
         let configure = packages.iter().map(|(name, _)| Op::Configure(name.clone()));
         let hold_again = held.iter().map(|name| Op::Hold(name.clone()));
-        self.apt("install", unpack.chain(configure).chain(hold_again).collect(), lines).await
+        self.wait_for_apt()?;
+        self.machine(|machine| machine.pending_holds.extend(held.iter().cloned()))?;
+        let ended = self.apt("install", unpack.chain(configure).chain(hold_again).collect(), lines).await;
+        ended.and(self.make_durable().await)
+    }
+
+    async fn make_durable(&self) -> HostResult<()> {
+        self.machine(|machine| machine.page_cache.packages.clear())
     }
 
     async fn binary_version(&self, program: &str) -> HostResult<KubernetesVersion> {

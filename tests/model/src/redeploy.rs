@@ -69,6 +69,6 @@ pub(super) fn replace(world: &mut World, node: &str) {
     if let Some(version) = version {
         machine.packages.values_mut().for_each(|package| *package = Package::held(version));
     }
-    machine.unsynced.clear();
+    machine.page_cache.sync_all();
     world.strike(node, super::Fault::PowerFails);
 }

@@ -6,20 +6,30 @@ use std::time::Duration;
 use async_trait::async_trait;
 use liftlock_agent_host::lease::Permit;
 use liftlock_agent_host::{
-    ContainerRuntime, HostResult, ImageStore, RunningContainer, RuntimeEndpoint, RuntimeStatus,
+    ContainerRuntime, FailedStart, HostResult, ImageStore, RunningContainer, RuntimeEndpoint, RuntimeStatus,
 };
 
 use super::kubeadm::SECOND_RUNTIME;
+use super::machine::Machine;
 use super::node::{NodeTwin, refusal};
 use super::runtime_service::Flaw;
 use super::world::World;
 use crate::rules::manifest::CRI_SOCKET;
 
 /// The folder in which the container runtime stores images.
-const IMAGES: &str = "/var/lib/containerd";
+pub(super) const IMAGES: &str = "/var/lib/containerd";
 
 /// The size of each image, in bytes.
 const IMAGE: u64 = 32 << 20;
+
+impl Machine {
+    /// A layer that the runtime knows is not unpacked again, however damaged it is.
+    pub(super) fn unpack_image(&mut self, image: &str) {
+        if self.images.insert(image.to_owned()) {
+            self.page_cache.images.insert(image.to_owned());
+        }
+    }
+}
 
 #[async_trait]
 impl ContainerRuntime for NodeTwin {
@@ -101,7 +111,21 @@ impl ContainerRuntime for NodeTwin {
             return Err(failure());
         }
         self.change(&format!("pull {image}"), failure, |_| ()).await?;
-        self.machine(|machine| machine.images.insert(image.to_owned())).map(drop)
+        self.machine(|machine| machine.unpack_image(image))
+    }
+
+    async fn discard_images(&self, images: &[String], _: u64) -> HostResult<()> {
+        self.machine(|machine| {
+            for set in [&mut machine.images, &mut machine.torn_images] {
+                set.retain(|image| !images.contains(image));
+            }
+        })
+    }
+
+    async fn failed_starts(&self) -> HostResult<Vec<FailedStart>> {
+        let failed =
+            |(component, error)| FailedStart { pod: format!("kube-system/{component}-{}", self.name), error };
+        self.machine(|machine| machine.backing_off.clone().into_iter().map(failed).collect())
     }
 
     async fn image_store(&self) -> HostResult<ImageStore> {

@@ -2,10 +2,11 @@
 
 use async_trait::async_trait;
 use liftlock_agent_host::lease::Permit;
-use liftlock_agent_host::{Build, HostResult, Lines, REBOOT_REQUIRED, SystemPackages, Tls};
+use liftlock_agent_host::{Build, HostResult, Lines, Packages, REBOOT_REQUIRED, SystemPackages, Tls};
 use liftlock_proto::maintenance::release_numbers;
 
 use super::children::Op;
+use super::machine::Machine;
 use super::runtime_service::{NEW_RUNTIME, Runtime};
 
 use super::node::{NodeTwin, refusal};
@@ -38,6 +39,14 @@ impl SystemPackages for NodeTwin {
         self.apt("upgrade", vec![Op::UpdateSystem], lines).await
     }
 
+    async fn repair(&self, permit: &Permit, lines: &dyn Lines) -> HostResult<()> {
+        Packages::repair(self, permit, lines).await
+    }
+
+    async fn unbootable(&self) -> HostResult<Vec<String>> {
+        self.machine(|machine| machine.is_unbootable.then(|| "linux-image".to_owned()).into_iter().collect())
+    }
+
     async fn needs_reboot(&self) -> HostResult<bool> {
         self.machine(|machine| machine.disk.exists(REBOOT_REQUIRED.into()))
     }
@@ -45,6 +54,10 @@ impl SystemPackages for NodeTwin {
 
 #[async_trait]
 impl Tls for NodeTwin {
+    fn is_pair(&self, certificate: &[u8], key: &[u8]) -> bool {
+        Machine::key_of(&String::from_utf8_lossy(certificate)).as_bytes() == key
+    }
+
     async fn presents(&self, url: &str, pem: &[u8]) -> HostResult<bool> {
         let component = if url.ends_with(":2379") { "etcd" } else { "kube-apiserver" };
         let served = self

@@ -176,7 +176,7 @@ impl World {
         for action in self.newcomer(&name, control_plane).join() {
             machine.carry_out(&action, Duration::ZERO);
         }
-        machine.unsynced.clear();
+        machine.page_cache.sync_all();
         machine.boot();
         machine.start_kubelet(Duration::ZERO);
         for component in STATIC_PODS {
@@ -286,6 +286,7 @@ impl World {
             .map(|(name, container)| (format!("container {name}"), container.image.clone()));
         let others = [
             ("kubelet", format!("{:?}", machine.kubelet.map(|kubelet| kubelet.version))),
+            ("damaged", format!("{:?}", (&machine.torn_packages, &machine.torn_images))),
             ("Node", format!("{:?}", self.cluster.nodes.get(node))),
             ("runtime", format!("{:?}", machine.runtime)),
             ("kubeadm-config", self.cluster.version.to_string()),
@@ -344,6 +345,7 @@ impl World {
             Fault::AgentDies => machine.agent_is_dead = true,
             Fault::PowerFails => {
                 machine.agent_is_dead = true;
+                machine.lose_unsynced(self.now);
                 machine.powered = false;
                 machine.kubelet = None;
                 machine.containers.clear();
@@ -534,7 +536,12 @@ impl World {
                 // yet.
                 if !machine.containers.contains_key(&component)
                     && let Some(mut container) = machine.container(&component, now)
+                    && !machine.backing_off.contains_key(&component)
                 {
+                    if let Some(error) = machine.error_at_start(&component, &container.image) {
+                        machine.backing_off.insert(component, error);
+                        return;
+                    }
                     if component == "kube-apiserver" {
                         machine.watches_pods_from = machine.watches_pods_from.max(now + BROKEN_WATCH);
                         container.pending_until = machine.watches_pods_from;

@@ -584,7 +584,10 @@ impl Watch for Invariants {
     fn before(&self, world: &World, node: &str, change: &str) -> Option<Fault> {
         // Do not check image pulls or changes to Liftlock's marks, such as the taint. These actions
         // disrupt nothing and need no lease.
-        if change.starts_with("pull ") || change.starts_with("mark ") {
+        let is_of_pull = change.starts_with("pull ")
+            || change == "sync the images"
+            || change.ends_with("/unsynced-images.json");
+        if is_of_pull || change.starts_with("mark ") {
             return None;
         }
         let child = change.starts_with("child: ");

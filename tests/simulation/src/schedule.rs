@@ -188,18 +188,13 @@ pub enum End {
     /// The agent's process ends, but its commands keep running. They finish before the agent starts
     /// again.
     AgentOnly,
-    /// The machine loses its power.
+    /// The machine loses its power, and some of what it has not synced.
     Power,
-    /// The machine loses power shortly after a static pod manifest was moved. The manifest is lost.
-    PowerAndManifest,
-    /// The machine loses power shortly after a static pod manifest was moved. The manifest is left
-    /// empty.
-    PowerEmptiesManifest,
 }
 
 impl End {
-    pub(super) const ALL: [Self; 5] =
-        [Self::Agent, Self::AgentOnly, Self::Power, Self::PowerAndManifest, Self::PowerEmptiesManifest];
+    /// A power cut has many outcomes, so it is drawn more often.
+    pub(super) const ALL: [Self; 5] = [Self::Agent, Self::AgentOnly, Self::Power, Self::Power, Self::Power];
 
     /// Whether the machine loses its power.
     pub(super) fn cuts_power(self) -> bool {
@@ -430,7 +425,7 @@ pub(super) fn fault(random: &mut Random, nodes: &[String], stops: u64) -> Schedu
             let what = *random.one(&End::ALL).unwrap_or(&End::Agent);
             let away = match what {
                 End::Agent | End::AgentOnly => random.time(200..40_000),
-                _ => random.time(10_000..90_000),
+                End::Power => random.time(10_000..90_000),
             };
             ScheduledFault::Ends { node, at: moment, what, away }
         }

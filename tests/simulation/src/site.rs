@@ -36,10 +36,6 @@ use super::store::SimulatedStore;
 /// How many messages can be queued for an agent. The coordinator's gRPC service has the same limit.
 const OUTBOX: usize = 64;
 
-/// The time after which the kernel has written cached data to the disk, even if no program syncs
-/// the data.
-const WRITE_BACK: Duration = Duration::from_secs(35);
-
 /// The time after which systemd restarts a program that has ended (`RestartSec`).
 const RESTART: Duration = Duration::from_secs(1);
 
@@ -234,29 +230,8 @@ impl Site {
         self.network.process_ended(name, what.cuts_power());
         if what.cuts_power() {
             self.twin.world().strike(name, Fault::PowerFails);
-            if let Some(path) = self.manifest_in_flight(name) {
-                let mut world = self.twin.world();
-                world.change(name, |machine| match what {
-                    End::PowerAndManifest => {
-                        machine.disk.remove(path.as_str().into());
-                    }
-                    End::PowerEmptiesManifest => machine.disk.put(path.as_str(), "", 0o600),
-                    _ => {}
-                });
-            }
         }
         self.invariants.log(|| format!("{name}: {what:?} has ended, and starts again after {away:?}"));
-    }
-
-    /// Returns the static pod manifest that was last written or moved on the node `name`. Returns
-    /// `None` if a power cut can no longer undo that change, or if there was no change.
-    fn manifest_in_flight(&self, name: &str) -> Option<String> {
-        let world = self.twin.world();
-        let unsynced = world.machine(name)?.unsynced.iter();
-        let manifests = unsynced.filter(|(path, at)| {
-            path.starts_with("/etc/kubernetes/manifests/") && **at + WRITE_BACK > self.now
-        });
-        manifests.max_by_key(|(_, at)| **at).map(|(path, _)| path.clone())
     }
 
     /// Restarts the agents, machines and coordinators whose downtime is over.

@@ -200,6 +200,7 @@ macro_rules! services {
                         }),
                         state: cri::PodSandboxState::SandboxReady.into(),
                         created_at: container.created_at_ns,
+                        ..Default::default()
                     };
                     let items = self.containers().into_iter().map(sandbox).collect();
                     Ok(Response::new(cri::ListPodSandboxResponse { items }))

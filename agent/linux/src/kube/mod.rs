@@ -46,6 +46,7 @@ mod metrics;
 mod mirror;
 mod objects;
 mod pages;
+mod pod_error;
 mod probe;
 mod quantity;
 mod readyz;
@@ -601,6 +602,10 @@ impl Kube for RealKube {
         let deployments = each(&self.admin, path, PAGE_OF_PODS, |one| found.add_deployment(&one)).await;
         deployments.map_err(error("Deployments"))?;
         Ok(found.description())
+    }
+
+    async fn pod_error(&self, health: &WorkloadHealth) -> Option<String> {
+        pod_error::of(self, health).await
     }
 
     async fn workload_health(&self) -> HostResult<Vec<WorkloadHealth>> {

@@ -67,7 +67,7 @@ fn is_path_segment(text: &str) -> bool {
 }
 
 /// If the workload's object is not known, the result has no pods and no wanted number.
-async fn replicas_of(
+pub(super) async fn replicas_of(
     kube: &RealKube,
     name: WorkloadName,
     here: Vec<Replica>,

@@ -71,7 +71,8 @@ impl Apt {
     /// Runs a command that installs packages, and afterwards restores the apt holds on the
     /// packages.
     async fn change(&self, cx: &Change<'_>, unit: &str, argv: &Argv) -> HostResult<()> {
-        let Change { permit, held, lines } = *cx;
+        let Change { permit, held, lines, again } = *cx;
+        let argv = &if again { argv::reinstalling(argv.clone()) } else { argv.clone() };
         let to_hold = self.with_pending_holds(held.to_vec()).await?;
         if !to_hold.is_empty() {
             let note = serde_json::json!(to_hold).to_string();
@@ -240,7 +241,9 @@ impl Manager for Apt {
 
     async fn repair(&self, permit: &Permit, lines: &dyn Lines) -> HostResult<()> {
         let machine = &self.machine;
-        if !machine.ask(&argv::dpkg_audit()).await?.trim().is_empty() {
+        // apt also refuses to run while dpkg's journal has entries, which the audit does not report.
+        let journal = machine.files.list(&machine.layout.at("/var/lib/dpkg/updates")).await?;
+        if !journal.is_empty() || !machine.ask(&argv::dpkg_audit()).await?.trim().is_empty() {
             let unit = format!("liftlock-{}-dpkg-configure", permit.token());
             let bounds = machine.bounds().await?;
             machine.commands.run(permit, &unit, &argv::dpkg_configure(), &bounds, lines).await?;

@@ -17,10 +17,12 @@ use liftlock_proto::version::KubernetesVersion;
 use serde::Deserialize;
 
 use super::apt::Apt;
+use super::caches::{Caches, Filling};
 use super::directory::Directory;
 use super::dnf::DNF;
 use super::earlier::Earlier;
 use super::image_configuration::image_configuration;
+use super::installation::Installation;
 use super::manager::{Change, Machine, Manager};
 use super::output;
 use super::plain::PlainFiles;
@@ -163,7 +165,14 @@ async fn file_of(manager: &dyn Manager, name: &str, version: KubernetesVersion) 
 #[async_trait]
 impl Packages for NodePackages {
     async fn installed(&self) -> HostResult<BTreeMap<String, String>> {
-        self.chosen().await?.installed().await
+        let manager = self.chosen().await?;
+        let mut installed = manager.installed().await?;
+        for name in KUBERNETES_PACKAGES {
+            if Installation(&self.machine).is_damaged(manager.name(), name).await? {
+                installed.remove(name);
+            }
+        }
+        Ok(installed)
     }
 
     async fn offered(&self) -> HostResult<Vec<KubernetesVersion>> {
@@ -179,6 +188,7 @@ impl Packages for NodePackages {
     }
 
     async fn installable(&self, version: KubernetesVersion) -> HostResult<bool> {
+        Caches(&self.machine).discard_torn().await?;
         let manager = self.chosen().await?;
         let offered = match manager.directory() {
             Some(directory) => directory.offered().await?,
@@ -203,7 +213,9 @@ impl Packages for NodePackages {
         files: &[Utf8PathBuf],
         lines: &dyn Lines,
     ) -> HostResult<()> {
-        self.chosen().await?.refresh_from(permit, files, lines).await
+        Caches(&self.machine)
+            .filled_by(Filling::Change, self.chosen().await?.refresh_from(permit, files, lines))
+            .await
     }
 
     async fn held(&self) -> HostResult<Vec<String>> {
@@ -217,7 +229,7 @@ impl Packages for NodePackages {
             return directory.offered().await.map(drop);
         }
         self.machine.refresh_errors().next_minor = None;
-        let refreshed = manager.refresh(lines).await;
+        let refreshed = Caches(&self.machine).filled_by(Filling::Lists, manager.refresh(lines)).await;
         let failure = match &refreshed {
             Err(error) if error.is_command_failure() => Some(self.machine.explain(error).await),
             Err(_) => return refreshed,
@@ -235,7 +247,9 @@ impl Packages for NodePackages {
         if self.has_kept(version).await? {
             return Ok(());
         }
-        self.chosen().await?.download(version, lines).await
+        Caches(&self.machine)
+            .filled_by(Filling::Downloads, self.chosen().await?.download(version, lines))
+            .await
     }
 
     async fn images_of(&self, version: KubernetesVersion) -> HostResult<Vec<String>> {
@@ -281,6 +295,14 @@ impl Packages for NodePackages {
         self.chosen().await?.repair(permit, lines).await
     }
 
+    async fn make_durable(&self) -> HostResult<()> {
+        let (manager, installation) = (self.chosen().await?.name(), Installation(&self.machine));
+        for name in KUBERNETES_PACKAGES {
+            installation.finish(manager, name).await?;
+        }
+        Ok(())
+    }
+
     async fn install(
         &self,
         permit: &Permit,
@@ -289,7 +311,9 @@ impl Packages for NodePackages {
         held: &[String],
         lines: &dyn Lines,
     ) -> HostResult<()> {
-        self.chosen().await?.install(&Change { permit, held, lines }, packages, version).await
+        let installation = Installation(&self.machine);
+        let change = Change { permit, held, lines, again: installation.is_torn(packages).await? };
+        installation.of(packages, self.chosen().await?.install(&change, packages, version)).await
     }
 
     async fn downloaded(&self, package: &str, version: KubernetesVersion) -> HostResult<Utf8PathBuf> {
@@ -314,7 +338,9 @@ impl Packages for NodePackages {
         held: &[String],
         lines: &dyn Lines,
     ) -> HostResult<()> {
-        self.chosen().await?.install_downloaded(&Change { permit, held, lines }, packages, version).await
+        let installation = Installation(&self.machine);
+        let change = Change { permit, held, lines, again: installation.is_torn(packages).await? };
+        installation.of(packages, self.chosen().await?.install_downloaded(&change, packages, version)).await
     }
 
     async fn reinstall(
@@ -324,7 +350,10 @@ impl Packages for NodePackages {
         held: &[String],
         lines: &dyn Lines,
     ) -> HostResult<()> {
-        self.chosen().await?.reinstall(&Change { permit, held, lines }, packages).await
+        let names: Vec<&str> = packages.iter().map(|(name, _)| name.as_str()).collect();
+        let installation = Installation(&self.machine);
+        let change = Change { permit, held, lines, again: installation.is_torn(&names).await? };
+        installation.of(&names, self.chosen().await?.reinstall(&change, packages)).await
     }
 
     async fn binary_version(&self, program: &str) -> HostResult<KubernetesVersion> {

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_agent_host::lease::Permit;
 use liftlock_agent_host::{
-    Bounds, Commands, Files, HostError, HostResult, Layout, Limits, Lines, RefreshErrors,
+    Bounds, Commands, Files, HostError, HostResult, Layout, Limits, Lines, RefreshErrors, Unsynced,
 };
 use liftlock_agent_node::packages::minor::{PerMinorSource, key_renewal, per_minor_sources};
 use liftlock_agent_node::protect::kubeadm_files;
@@ -17,8 +17,11 @@ use liftlock_agent_node::protect::rules::{Program, Rules};
 use liftlock_proto::argv::{self, Argv};
 use liftlock_proto::packages::PackageManager;
 use liftlock_proto::version::KubernetesVersion;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
 
+use super::caches::Turns;
 use super::directory::Directory;
 use super::locks::WaitingForLocks;
 use super::output;
@@ -114,6 +117,8 @@ pub(super) struct Change<'a> {
     /// The packages that must be set on hold again after the installation.
     pub(super) held: &'a [String],
     pub(super) lines: &'a dyn Lines,
+    /// Whether the packages must be unpacked even if they count as installed.
+    pub(super) again: bool,
 }
 
 /// Returns the error for a node on which kubeadm, kubelet and kubectl cannot be upgraded: they were
@@ -141,6 +146,7 @@ pub(super) struct Machine {
     /// A lock that the agent holds while it uses the scratch folder or the copies of package source
     /// files.
     pub(super) scratch: Mutex<()>,
+    pub(super) filling: Turns,
     refresh_errors: std::sync::Mutex<RefreshErrors>,
 }
 
@@ -154,8 +160,13 @@ impl Machine {
             commands,
             asking,
             scratch: Mutex::new(()),
+            filling: Turns::default(),
             refresh_errors: std::sync::Mutex::default(),
         }
+    }
+
+    pub(super) fn unsynced<T: Serialize + DeserializeOwned + Send>(&self, name: &str) -> Unsynced<'_, T> {
+        Unsynced::named(self.files.as_ref(), &self.layout, name)
     }
 
     pub(super) fn refresh_errors(&self) -> MutexGuard<'_, RefreshErrors> {

@@ -119,6 +119,17 @@ impl Rpm {
         self.ahead.write(OFFERS, &offers.join("\n")).map(drop)
     }
 
+    /// dnf reinstalls only what is installed, so the plain installation comes first.
+    async fn install_with(&self, cx: &Change<'_>, names: &[&str], install: Argv) -> HostResult<()> {
+        let all = names.join("-");
+        self.change(cx.permit, &format!("install-{all}"), &install, cx.lines).await?;
+        if cx.again {
+            self.change(cx.permit, &format!("reinstall-{all}"), &argv::reinstalling(install), cx.lines)
+                .await?;
+        }
+        Ok(())
+    }
+
     /// Runs a dnf or zypper command that changes packages or refreshes the repository metadata. The
     /// command runs in a systemd unit whose name ends with `name`.
     async fn change(&self, permit: &Permit, name: &str, argv: &Argv, lines: &dyn Lines) -> HostResult<()> {
@@ -255,7 +266,7 @@ impl Manager for Rpm {
                 self.installer.commands.files(&to_args(directory.at_version(names, version).await?), false)
             }
         };
-        self.change(cx.permit, &format!("install-{}", names.join("-")), &argv, cx.lines).await
+        self.install_with(cx, names, argv).await
     }
 
     /// Installs packages that are already downloaded. Passes the paths of the package files to dnf
@@ -275,7 +286,7 @@ impl Manager for Rpm {
             files.push(self.downloaded(name, version).await?);
         }
         let argv = self.installer.commands.downloaded_files(&to_args(files));
-        self.change(cx.permit, &format!("install-{}", names.join("-")), &argv, cx.lines).await
+        self.install_with(cx, names, argv).await
     }
 
     /// Installs each package at the given version. Skips a package if this version is installed and

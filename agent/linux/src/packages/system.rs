@@ -11,16 +11,19 @@ use liftlock_agent_host::{
     Bounds, Build, Clock as _, Files, HostError, HostResult, Layout, Limits, Lines, REBOOT_REQUIRED,
     SystemPackages,
 };
-use liftlock_proto::argv::{self, Argv, PackageCommands as _};
+use liftlock_proto::argv::{self, Argv};
 use liftlock_proto::packages::{PackageFormat, PackageManager};
 
 use super::build_order::compare;
+use super::caches::{Caches, Filling};
 use super::dnf::DNF;
 use super::earlier::Earlier;
+use super::installation::Installation;
 use super::manager::{DOWNLOAD, Machine};
 use super::output;
 use super::rpm::{Installer, RPMS};
-use super::zypper::{self, ZYPPER};
+use super::system_update::{self, SystemUpdate};
+use super::zypper::ZYPPER;
 use crate::system::RealClock;
 
 /// A new kernel may have modules that are compiled in silence.
@@ -44,7 +47,7 @@ fn with_equals(build: &Build) -> String {
 
 impl System {
     /// `None` on a system with apt.
-    async fn rpm(&self) -> HostResult<Option<&'static Installer>> {
+    pub(super) async fn rpm(&self) -> HostResult<Option<&'static Installer>> {
         let Machine { files, layout, .. } = &*self.0;
         if files.exists(&layout.at("/etc/apt")).await? {
             return Ok(None);
@@ -52,7 +55,13 @@ impl System {
         rpm_installer(files.as_ref(), layout).await.map(Some)
     }
 
-    async fn change(&self, permit: &Permit, what: &str, argv: &Argv, lines: &dyn Lines) -> HostResult<()> {
+    pub(super) async fn change(
+        &self,
+        permit: &Permit,
+        what: &str,
+        argv: &Argv,
+        lines: &dyn Lines,
+    ) -> HostResult<()> {
         // The result of an earlier agent process's command may be outdated, so each run has its own unit.
         self.0.commands.until_idle(lines).await?;
         let unit = format!("liftlock-{}-system-{what}-{}", permit.token(), RealClock.unix_ms());
@@ -68,21 +77,62 @@ impl System {
     }
 
     /// apt refuses to run after an interrupted dpkg. If dpkg cannot finish alone, apt does the rest.
-    async fn repair_dpkg(&self, permit: &Permit, lines: &dyn Lines) -> HostResult<()> {
+    pub(super) async fn repair_dpkg(&self, permit: &Permit, lines: &dyn Lines) -> HostResult<()> {
         match self.change(permit, "configure", &argv::dpkg_configure(), lines).await {
             Err(error) if error.is_command_failure() => Ok(()),
             ended => ended,
         }
     }
 
-    /// Pins leave the packages alone without a hold, which would outlive a crash. The first pin counts.
-    async fn pins_against(&self, permit: &Permit, packages: &[&str]) -> HostResult<Utf8PathBuf> {
-        let Machine { files, layout, .. } = &*self.0;
-        let mut pins =
-            format!("Package: {}\nPin: version *\nPin-Priority: -1\n\n", packages.join(" ")).into_bytes();
-        pins.extend(files.read(&layout.at("/etc/apt/preferences")).await?.unwrap_or_default());
-        let path = layout.state_dir.join("apt-preferences");
-        files.write(permit, &path, &pins, 0o600).await.map(|()| path)
+    /// An interrupted rpm leaves two versions of a package in its database. Removes all but `keep`,
+    /// unless the package is made to have several, as a kernel is.
+    pub(super) async fn erase_duplicates(
+        &self,
+        permit: &Permit,
+        (name, keep): (&str, &str),
+        lines: &dyn Lines,
+    ) -> HostResult<()> {
+        let table = self.0.ask(&argv::rpm_query(name)).await?;
+        let (kept, others): (Vec<_>, Vec<_>) =
+            output::rows(&table).filter(|row| row.0 == name).partition(|row| row.1 == keep);
+        if kept.is_empty() || others.is_empty() || name.starts_with("kernel") {
+            return Ok(());
+        }
+        let provides = self.0.ask(&argv::rpm_provides(name)).await?;
+        if provides.contains("installonlypkg(") || provides.contains("multiversion(") {
+            return Ok(());
+        }
+        let others: Vec<String> = others.iter().map(|(_, version)| format!("{name}-{version}")).collect();
+        self.change(permit, "erase", &argv::rpm_erase(&others), lines).await
+    }
+
+    async fn put_in_place(
+        &self,
+        permit: &Permit,
+        build: &Build,
+        again: bool,
+        lines: &dyn Lines,
+    ) -> HostResult<()> {
+        let kept = Earlier(&self.0).build(&build.name, &build.version).await.map(Utf8PathBuf::into_string);
+        let install = if let Some(Installer { commands, .. }) = self.rpm().await? {
+            self.0.commands.until_idle(lines).await?;
+            self.erase_duplicates(permit, (&build.name, &build.version), lines).await?;
+            kept.map_or_else(
+                || commands.exact(&build.name, &build.version, false),
+                |file| commands.files(&[file], false),
+            )
+        } else {
+            self.repair_dpkg(permit, lines).await?;
+            argv::apt_install_build(&kept.unwrap_or_else(|| with_equals(build)))
+        };
+        self.change(permit, "install", &install, lines).await?;
+        if again {
+            self.change(permit, "reinstall", &argv::reinstalling(install), lines).await?;
+        }
+        if build.held {
+            self.change(permit, "hold", &argv::apt_hold(&[&build.name]), lines).await?;
+        }
+        Ok(())
     }
 }
 
@@ -127,11 +177,8 @@ impl SystemPackages for System {
                 [argv::apt_install_build(&with_equals(build)), vec!["--download-only".to_owned()]].concat()
             }
         };
-        self.judged(
-            self.0.commands.run_undisturbing("liftlock-download-runtime", &fetch, DOWNLOAD, lines).await,
-            lines,
-        )
-        .await
+        let download = self.0.commands.run_undisturbing("liftlock-download-runtime", &fetch, DOWNLOAD, lines);
+        self.judged(Caches(&self.0).filled_by(Filling::Downloads, download).await, lines).await
     }
 
     async fn keep(&self, build: &Build, lines: &dyn Lines) -> HostResult<()> {
@@ -141,48 +188,25 @@ impl SystemPackages for System {
     }
 
     async fn install_build(&self, permit: &Permit, build: &Build, lines: &dyn Lines) -> HostResult<()> {
-        let kept = Earlier(&self.0).build(&build.name, &build.version).await.map(Utf8PathBuf::into_string);
-
-        if let Some(Installer { commands, .. }) = self.rpm().await? {
-            let install = match kept {
-                Some(file) => commands.files(&[file], false),
-                None => commands.exact(&build.name, &build.version, false),
-            };
-            return self.change(permit, "install", &install, lines).await;
-        }
-        self.repair_dpkg(permit, lines).await?;
-        self.change(
-            permit,
-            "install",
-            &argv::apt_install_build(&kept.unwrap_or_else(|| with_equals(build))),
-            lines,
-        )
-        .await?;
-        if build.held {
-            self.change(permit, "hold", &argv::apt_hold(&[&build.name]), lines).await?;
-        }
-        Ok(())
+        let installation = Installation(&self.0);
+        let again = installation.is_unfinished(&build.name).await?;
+        installation.of(&[&build.name], Box::pin(self.put_in_place(permit, build, again, lines))).await
     }
 
     async fn update(&self, permit: &Permit, except: &[&str], lines: &dyn Lines) -> HostResult<()> {
-        // The preparation may be days ago, and mirrors drop what they have replaced.
-        let Some(rpm) = self.rpm().await? else {
-            self.repair_dpkg(permit, lines).await?;
-            self.change(permit, "refresh", &argv::Apt.refresh(), lines).await?;
-            let pins = self.pins_against(permit, except).await?;
-            return self.change(permit, "update", &argv::apt_update_system(pins.as_str()), lines).await;
-        };
+        let update = SystemUpdate { system: self, permit, lines };
+        Installation(&self.0).of(&[], Box::pin(update.run(except))).await?;
+        system_update::note(self).end().await
+    }
 
-        self.change(permit, "refresh", &rpm.commands.refresh(), lines).await?;
-        if rpm.manager == PackageManager::Dnf {
-            return self.change(permit, "update", &argv::dnf_update_system(except), lines).await;
-        }
-        let table = self.0.ask(&argv::zypper_list_updates()).await?;
-        let names: Vec<&str> = zypper::updatable(&table).filter(|name| !except.contains(name)).collect();
-        if names.is_empty() {
-            return Ok(());
-        }
-        self.change(permit, "update", &argv::zypper_update(&names), lines).await
+    async fn repair(&self, permit: &Permit, lines: &dyn Lines) -> HostResult<()> {
+        let update = SystemUpdate { system: self, permit, lines };
+        Installation(&self.0).of(&[], Box::pin(update.repair())).await?;
+        system_update::note(self).end().await
+    }
+
+    async fn unbootable(&self) -> HostResult<Vec<String>> {
+        system_update::unbootable(self).await
     }
 
     async fn needs_reboot(&self) -> HostResult<bool> {

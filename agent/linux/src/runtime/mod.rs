@@ -16,8 +16,8 @@ use http::uri::PathAndQuery;
 use hyper_util::rt::TokioIo;
 use liftlock_agent_host::lease::Permit;
 use liftlock_agent_host::{
-    Commands, ContainerRuntime, Files, HostError, HostResult, ImageStore, Layout, RunningContainer,
-    RuntimeEndpoint, RuntimeStatus,
+    Commands, ContainerRuntime, FailedStart, Files, HostError, HostResult, ImageStore, Layout,
+    RunningContainer, RuntimeEndpoint, RuntimeStatus,
 };
 use liftlock_agent_node::kubelet::Settings;
 use liftlock_proto::causes::causes;
@@ -25,8 +25,8 @@ use liftlock_proto::cri::v1::{
     Container, ContainerFilter, ContainerState, ContainerStateValue, Image, ImageFsInfoRequest,
     ImageFsInfoResponse, ImageSpec, ImageStatusRequest, ImageStatusResponse, ListContainersRequest,
     ListContainersResponse, ListImagesRequest, ListImagesResponse, ListPodSandboxRequest,
-    ListPodSandboxResponse, PodSandboxFilter, PodSandboxState, PodSandboxStateValue, PullImageRequest,
-    PullImageResponse, StopContainerRequest, StopContainerResponse,
+    ListPodSandboxResponse, PodSandbox, PodSandboxFilter, PodSandboxState, PodSandboxStateValue,
+    PullImageRequest, PullImageResponse, StopContainerRequest, StopContainerResponse,
 };
 use prost::Message;
 use serde_json::Value;
@@ -40,6 +40,8 @@ use tonic_prost::ProstCodec;
 use crate::system::RealClock;
 
 mod credentials;
+mod discarding;
+mod failed_starts;
 mod socket;
 #[cfg(test)]
 mod tests;
@@ -182,14 +184,9 @@ impl ContainerRuntime for RealRuntime {
     }
 
     async fn pods_with_sandboxes(&self) -> HostResult<BTreeSet<String>> {
-        let ready = PodSandboxStateValue { state: PodSandboxState::SandboxReady.into() };
-        let filter = PodSandboxFilter { state: Some(ready), ..PodSandboxFilter::default() };
-        let request = ListPodSandboxRequest { filter: Some(filter) };
-        let what = "cannot list the pods' sandboxes";
-        let sandboxes: ListPodSandboxResponse =
-            self.call(what, "RuntimeService/ListPodSandbox", REQUEST, request).await?;
-        Ok(sandboxes
-            .items
+        Ok(self
+            .ready_sandboxes()
+            .await?
             .into_iter()
             .filter_map(|sandbox| sandbox.metadata)
             .map(|metadata| metadata.uid)
@@ -237,6 +234,14 @@ impl ContainerRuntime for RealRuntime {
         Err(failure)
     }
 
+    async fn discard_images(&self, images: &[String], since_ms: u64) -> HostResult<()> {
+        discarding::discard(self, images, since_ms).await
+    }
+
+    async fn failed_starts(&self) -> HostResult<Vec<FailedStart>> {
+        failed_starts::find(self).await
+    }
+
     async fn image_store(&self) -> HostResult<ImageStore> {
         let images = self.list_images().await?.into_iter();
         let sizes = images
@@ -258,6 +263,16 @@ impl ContainerRuntime for RealRuntime {
 }
 
 impl RealRuntime {
+    async fn ready_sandboxes(&self) -> HostResult<Vec<PodSandbox>> {
+        let ready = PodSandboxStateValue { state: PodSandboxState::SandboxReady.into() };
+        let filter = PodSandboxFilter { state: Some(ready), ..PodSandboxFilter::default() };
+        let request = ListPodSandboxRequest { filter: Some(filter) };
+        let what = "cannot list the pods' sandboxes";
+        let sandboxes: ListPodSandboxResponse =
+            self.call(what, "RuntimeService/ListPodSandbox", REQUEST, request).await?;
+        Ok(sandboxes.items)
+    }
+
     async fn list_images(&self) -> HostResult<Vec<Image>> {
         let images: ListImagesResponse = self
             .call("cannot list the images", "ImageService/ListImages", REQUEST, ListImagesRequest::default())

@@ -1,9 +1,10 @@
 //! Operations on files and folders. Each change is synced to disk before the call returns.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::fs::{DirBuilderExt, FileExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
 
 use async_trait::async_trait;
 use camino::{Utf8Component, Utf8Path, Utf8PathBuf};
@@ -148,6 +149,30 @@ impl Files for RealFiles {
 
     async fn make_durable(&self, path: &Utf8Path) -> HostResult<()> {
         self.with_checked_path(path, tree::sync).await
+    }
+
+    async fn sync_file_systems(&self, paths: &[Utf8PathBuf]) -> HostResult<()> {
+        let paths = paths.iter().map(|path| self.admit(path)).collect::<HostResult<Vec<_>>>()?;
+        on_a_thread(move || {
+            let mut synced = BTreeSet::new();
+            for path in &paths {
+                let mut sync = || -> io::Result<()> {
+                    let folder = File::open(path)?;
+                    if synced.insert(fs::fstat(&folder)?.st_dev) {
+                        fs::syncfs(&folder)?;
+                    }
+                    Ok(())
+                };
+                found(sync()).map_err(failed("cannot sync the file system of", path))?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    async fn note(&self, path: &Utf8Path, content: &[u8]) -> HostResult<()> {
+        let (path, content) = (self.admit_own(path)?, content.to_owned());
+        on_a_thread(move || replace(&path, &content, 0o600)).await
     }
 
     async fn write(&self, _: &Permit, path: &Utf8Path, content: &[u8], mode: u32) -> HostResult<()> {
@@ -408,6 +433,26 @@ fn remove(path: &Utf8Path) -> HostResult<()> {
     let (folder, name) = tree::folder_of(path)?;
     tree::remove(&folder, name).map_err(failed("cannot remove", path))?;
     fs::fsync(&folder).map_err(failed("cannot sync the folder of", path))
+}
+
+/// Removes the regular files below `folder` that have changed since the file `since` was written,
+/// except those whose names end in `lock`.
+pub(crate) async fn remove_changed(folder: Utf8PathBuf, since: Utf8PathBuf) -> HostResult<()> {
+    // A download gets the server's time of modification, so only the inode's time tells.
+    let changed = |path: &Utf8Path| {
+        let status = found(path.symlink_metadata()).map_err(failed("cannot stat", path))?;
+        HostResult::Ok(status.map(|status| (status.ctime(), status.ctime_nsec())))
+    };
+    on_a_thread(move || {
+        let Some(since) = changed(&since)? else { return Ok(()) };
+        for file in tree::files(&folder)?.into_iter().map(|file| folder.join(file)) {
+            if !file.as_str().ends_with("lock") && changed(&file)? >= Some(since) {
+                remove(&file)?;
+            }
+        }
+        Ok(())
+    })
+    .await
 }
 
 /// Converts the result of a file operation: `None` if the file or folder does not exist.

@@ -113,7 +113,7 @@ fn etcd_image_is_pulled_before_the_node_gets_its_lease() {
     let pull = Step::PullEtcdImage { version: FROM, release: RELEASE };
     for _ in 0..2 {
         leased.prepare(&pull).unwrap();
-        assert_eq!(leased.changes(), ["pull registry.k8s.io/etcd:3.5.32-0"]);
+        assert_eq!(leased.pulls(), ["pull registry.k8s.io/etcd:3.5.32-0"]);
     }
 }
 

@@ -10,7 +10,7 @@ use liftlock_proto::step::Step;
 use liftlock_proto::version::KubernetesVersion;
 
 use super::harness::{End, FROM, Leased, TO, assert_contains_all, one_of_each, shape, steps_of};
-use crate::kubeadm::diagnosis;
+use crate::kubeadm::command::diagnosis;
 
 fn first_of(control_planes: usize) -> Leased {
     Leased::new(&Twin::new(shape(control_planes, 1)), "cp1", Role::FirstControlPlane)

@@ -14,7 +14,7 @@ use liftlock_agent_host::Space;
 use liftlock_agent_host::lease::Lease;
 use liftlock_agent_node::redeploy::import::import;
 pub(super) use liftlock_model::sequence::{drain_step, drain_with, steps_of};
-use liftlock_model::{Machine, Meanwhile, Outcome, Picture, Shape, Twin, redeploy};
+use liftlock_model::{Fault, Machine, Meanwhile, Outcome, Picture, Shape, Twin, redeploy};
 use liftlock_proto::name::FencingToken;
 use liftlock_proto::plan::Role;
 use liftlock_proto::step::Step;
@@ -66,6 +66,10 @@ impl Reporter for Log {
 
     fn drain_blocked(&self, step: &str, line: &str) {
         self.line(step, &format!("[blocked] {line}"));
+    }
+
+    fn not_starting(&self, step: &str, line: &str) {
+        self.line(step, &format!("[not starting] {line}"));
     }
 
     fn spent(&self, on: TimeSpent, during: Range<Duration>) {
@@ -171,6 +175,10 @@ impl Leased {
         self.twin.world().changes(self.node).map(str::to_owned).collect()
     }
 
+    pub(super) fn pulls(&self) -> Vec<String> {
+        self.changes().into_iter().filter(|change| change.starts_with("pull ")).collect()
+    }
+
     /// Counts how many of the node's recorded changes have `part` in their description.
     pub(super) fn count(&self, part: &str) -> usize {
         self.changes().iter().filter(|change| change.contains(part)).count()
@@ -272,6 +280,9 @@ impl Leased {
         let twin = self.twin.clone();
         let captured = &mut self.captured;
         twin.drive(async {
+            if captured.contains_key(cx.step) {
+                runner.recover(&cx).await?;
+            }
             if runner.check(&cx).await? == Observed::Done {
                 return Ok(());
             }
@@ -279,6 +290,7 @@ impl Leased {
                 let pre = runner.capture(&cx).await?;
                 captured.insert(cx.step.to_owned(), pre);
             }
+            runner.recover(&cx).await?;
             runner.run(&cx, &captured[cx.step]).await?;
             match runner.check(&cx).await? {
                 Observed::Done => Ok(()),
@@ -310,6 +322,17 @@ impl Leased {
         for step in self.steps.clone().iter().take_while(|step| step.name() != name) {
             assert_eq!(self.carry(step), End::Done, "{}", step.name());
         }
+    }
+
+    /// Runs the steps until the step `name` has started kubeadm, and kills the agent.
+    pub(super) fn die_as_kubeadm_starts(&mut self, name: &str) {
+        self.carry_until(name);
+        let (mut trial, step) = (self.fork(), self.step(name));
+        trial.carry(&step);
+        let start =
+            trial.changes().iter().position(|change| change.contains("start `kubeadm upgrade")).unwrap();
+        self.twin.inject(self.node, start + 2 - self.changes().len(), Fault::AgentDies);
+        assert_eq!(self.carry(&step), End::Died);
     }
 
     /// Runs a step that must fail, and returns the error.
@@ -348,7 +371,12 @@ impl Leased {
     pub(super) fn undo(&self, step: &Step) -> End {
         let cx = self.context(step);
         let Some(pre) = self.captured.get(cx.step) else { return End::Done };
-        match self.twin.drive(self.runner(step).undo(&cx, pre)) {
+        let runner = self.runner(step);
+        let undo = async {
+            runner.recover(&cx).await?;
+            runner.undo(&cx, pre).await
+        };
+        match self.twin.drive(undo) {
             Outcome::Done(Ok(())) => End::Done,
             Outcome::Done(Err(failure)) => End::Failed(failure.to_string()),
             Outcome::Died => End::Died,
@@ -417,6 +445,10 @@ impl Leased {
     }
 
     pub(super) fn prepare(&self, step: &Step) -> Result<(), StepFailure> {
+        self.try_to_prepare(step).done().unwrap()
+    }
+
+    pub(super) fn try_to_prepare(&self, step: &Step) -> Outcome<Result<(), StepFailure>> {
         let cx = PrepareContext {
             host: self.twin.host(self.node),
             node: self.node.parse().unwrap(),
@@ -424,6 +456,6 @@ impl Leased {
             step: step.name(),
             reporter: Arc::clone(&self.log) as Arc<dyn Reporter>,
         };
-        self.twin.drive(preparation(step).unwrap().run(&cx)).done().unwrap()
+        self.twin.drive(preparation(step).unwrap().run(&cx))
     }
 }

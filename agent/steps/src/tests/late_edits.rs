@@ -13,7 +13,7 @@ use liftlock_proto::v1::RewrittenFile;
 
 use super::every_step::retry_after_faults;
 use super::harness::{End, Leased, assert_contains_all, shape};
-use crate::late_edits;
+use crate::written::late_edits;
 
 const SCHEDULER: &str = "/etc/kubernetes/manifests/kube-scheduler.yaml";
 const COMMAND: &str = "    - kube-scheduler\n";

@@ -13,6 +13,7 @@ mod joining;
 mod late_edits;
 mod maintenance;
 mod out_of_service;
+mod power_cuts;
 mod preparations;
 mod protection;
 mod pruning;

@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use liftlock_agent_node::backup::Backup;
 use liftlock_model::{Clients, Fault, Meanwhile, Twin};
 use liftlock_proto::plan::Role;
 use serde_json::json;
 
 use super::harness::{End, Leased, TO, shape};
-use crate::meanwhile::meanwhile;
-use crate::{failed_etcd, heartbeat};
+use crate::disturbance::Disturbance;
+use crate::kubeadm::failed_etcd;
+use crate::progress::meanwhile::meanwhile;
 
 const KUBEADM: &str = "kubeadm-upgrade-apply";
 
@@ -204,11 +206,38 @@ fn no_heartbeat_hides_a_dead_kubelet() {
         let cx = leased.context(&leased.step(KUBEADM));
         leased
             .twin
-            .drive(heartbeat::kept_during(&cx, cx.host.clock.sleep(Duration::from_mins(1))))
+            .drive(
+                Disturbance::Kubelet
+                    .resume(&cx, Box::pin(cx.host.clock.sleep(Duration::from_mins(1)).map(Ok))),
+            )
             .done()
+            .unwrap()
             .unwrap();
     };
     assert!(sends_heartbeat(&mut leased, wait));
     leased.meddle(|machine| machine.kubelet = None);
     assert!(!sends_heartbeat(&mut leased, wait));
+}
+
+#[test]
+fn leadership_goes_to_a_member_that_is_done() {
+    let twin = Twin::new(shape(3, 0));
+    let order = [("cp3", Role::FirstControlPlane), ("cp1", Role::ControlPlane), ("cp2", Role::ControlPlane)];
+    let handovers = order.map(|(node, role)| {
+        let mut leased = Leased::new(&twin, node, role);
+        leased.carry_until("drain");
+        leased.count("move etcd's leadership")
+    });
+    assert_eq!(handovers, [0, 1, 0]);
+}
+
+// Invariant: ETCD-1
+#[test]
+fn kubelet_is_not_replaced_if_another_member_has_failed_during_the_drain() {
+    let mut leased = first_of(3);
+    leased.carry_until("install-kubelet");
+    leased.twin.settle(Duration::from_mins(1));
+    leased.twin.world().change("cp3", |machine| (machine.kubelet.take(), machine.containers.clear()));
+    assert!(leased.fail("install-kubelet").contains("cp3 is not healthy"));
+    assert_eq!(leased.count("unpack kubelet"), 0);
 }

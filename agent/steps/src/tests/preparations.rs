@@ -25,10 +25,10 @@ fn image_is_pulled_only_if_the_node_needs_it_and_lacks_it() {
     // node already has it. A worker does not need the etcd image.
     let on_workers =
         ["pull registry.k8s.io/kube-proxy:v1.31.2", "pull registry.k8s.io/coredns/coredns:v1.11.3"];
-    assert_eq!(leased.changes(), on_workers);
+    assert_eq!(leased.pulls(), on_workers);
     leased.prepare(&pull(Role::ControlPlane)).unwrap();
     let pulled = leased.changes();
-    assert_eq!(pulled.len(), 6, "{pulled:?}");
+    assert_eq!(leased.pulls().len(), 6, "{pulled:?}");
     leased.prepare(&pull(Role::ControlPlane)).unwrap();
     assert_eq!(leased.changes(), pulled);
 }

@@ -11,7 +11,9 @@ use liftlock_proto::plan::Role;
 use liftlock_proto::step::Step;
 
 use super::harness::{End, FROM, Leased, assert_contains_all, one_of_each, shape};
-use crate::{control_plane, missing_manifests, static_pods};
+use crate::components::static_pods;
+use crate::kubeadm::control_plane;
+use crate::written::missing_manifests;
 
 fn first() -> Leased {
     Leased::new(&Twin::new(shape(3, 2)), "cp1", Role::FirstControlPlane)

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join;
-use liftlock_model::{Fault, Machine, Twin};
+use liftlock_model::{Fault, Machine, Meanwhile, Twin};
 use liftlock_proto::plan::Role;
 use liftlock_proto::step::Step;
 use serde_json::json;
@@ -292,4 +292,33 @@ fn runs_after_an_abort_keep_the_edits_although_kubeadm_is_already_new() {
     edit(&leased, API_SERVER, |manifest| manifest.replace(COMMAND, &format!("{COMMAND}    - --v=4\n")));
     leased.carry_all();
     assert_contains_all(&leased.read(API_SERVER).unwrap(), &["--profiling=false", "--v=4", ":v1.31.2"]);
+}
+
+// Invariant: NODE-6
+#[test]
+fn edits_stay_that_a_running_kubeadm_overwrites_while_the_agent_is_dead() {
+    let mut leased = first();
+    let [manifest, kubelet] = [API_SERVER, KUBELET].map(|path| leased.read(path).unwrap());
+    leased.die_as_kubeadm_starts(KUBEADM);
+    edit(&leased, API_SERVER, with_flag);
+    edit(&leased, KUBELET, with_pods);
+    leased.restart(Meanwhile::Ended);
+    assert!(!leased.read(KUBELET).unwrap().contains("maxPods"));
+    leased.carry_all();
+    assert_contains_all(&leased.read(API_SERVER).unwrap(), &["--profiling=false", ":v1.31.2"]);
+    assert_contains_all(&leased.read(KUBELET).unwrap(), &["maxPods: 250", "v1.31.2"]);
+    roll_back(&leased);
+    assert_eq!(
+        [API_SERVER, KUBELET].map(|path| leased.read(path).unwrap()),
+        [with_flag(&manifest), with_pods(&kubelet)]
+    );
+}
+
+#[test]
+fn retry_and_rollback_keep_a_hold_that_the_operator_has_removed() {
+    let mut leased = half_upgraded(first());
+    leased.meddle(|machine| machine.packages.values_mut().for_each(|package| package.held = false));
+    leased.carry_all();
+    roll_back(&leased);
+    assert!(leased.meddle(|machine| machine.packages.values().all(|package| !package.held)));
 }

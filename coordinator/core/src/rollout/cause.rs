@@ -16,6 +16,8 @@ named! {
         DrainBlocked = "drain-blocked",
         /// A step takes much longer than usual.
         StepSlow = "step-slow",
+        /// A static pod, the kubelet, the runtime or the pod of a `DaemonSet` does not start.
+        NotStarting = "not-starting",
         /// A lease was revoked, but one of its commands is still running.
         CommandRuns = "command-runs",
         /// An agent is not connected.

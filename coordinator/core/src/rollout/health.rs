@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use liftlock_proto::name::NodeName;
+use liftlock_proto::step::Step;
 use liftlock_proto::strategy::Part;
+use liftlock_proto::v1::PodError;
 use liftlock_proto::workload::{WorkloadHealth, WorkloadName};
 use serde::{Deserialize, Serialize};
 
@@ -69,7 +71,7 @@ impl From<Baseline> for Vec<WorkloadHealth> {
 /// Whether a workload has lost ready pods that it still wants. `away` is the number of nodes that
 /// the rollout has made unavailable.
 fn is_worse(now: &WorkloadHealth, first: &WorkloadHealth, away: u32) -> bool {
-    if now.revision != first.revision {
+    if now.revision != first.revision && !is_kubeadms(&now.workload) {
         false
     } else if now.workload.is_daemon_set() {
         now.missing() > first.missing().saturating_add(away)
@@ -78,7 +80,22 @@ fn is_worse(now: &WorkloadHealth, first: &WorkloadHealth, away: u32) -> bool {
     }
 }
 
+/// Whether the upgrade itself gives this workload new pods. Other new pods are their owner's matter.
+fn is_kubeadms(workload: &WorkloadName) -> bool {
+    workload.namespace == "kube-system" && ["kube-proxy", "coredns"].contains(&workload.name.as_str())
+}
+
 impl Rollout {
+    /// Whether the baseline is taken before the next lease: at the start, and when the node that has
+    /// started last has applied add-ons. Their new pods are then ready, and must stay so.
+    pub fn needs_baseline(&self) -> bool {
+        let last = self.nodes_that_are(Kind::STARTED).last();
+        last.is_none_or(|(planned, _)| {
+            self.watches_workloads()
+                && planned.steps.iter().any(|step| matches!(step, Step::ApplyAddons { .. }))
+        })
+    }
+
     /// Takes over the baseline of the previous stop.
     #[must_use]
     pub fn with_baseline(self, baseline: Baseline) -> Self {
@@ -121,19 +138,29 @@ impl Rollout {
 
 impl Hold {
     /// Makes the node `next` wait if a workload is worse than at the start, or if this is unknown.
-    pub fn by_workloads(next: &NodeName, worse: Result<Vec<WorkloadHealth>, String>) -> Option<Self> {
+    pub fn by_workloads(
+        next: &NodeName,
+        worse: Result<Vec<WorkloadHealth>, String>,
+        errors: &[PodError],
+    ) -> Option<Self> {
         let found = match worse {
             Ok(worse) if worse.is_empty() => return None,
             Ok(worse) => format!(
-                "{}. Note: More pods were ready when the rollout started. It continues by itself when they \
+                "{}{}. Note: More pods were ready when the rollout started. It continues by itself when they \
                  are ready again",
-                described(&worse)
+                described(&worse),
+                quoted(&worse, errors).unwrap_or_default()
             ),
             Err(why) => format!("the health of the workloads is unknown. Cause: {why}"),
         };
         let found = format!("{found}. Hint: To continue anyway, run `liftlock retry {next}`");
         Some(Self::Gate { name: WORKLOADS_WORSE.name, found })
     }
+}
+
+fn quoted(worse: &[WorkloadHealth], errors: &[PodError]) -> Option<String> {
+    let is_worse = |error: &&PodError| worse.iter().any(|one| one.workload == error.workload.clone().into());
+    Some(format!(". Cause: {}", errors.iter().find(is_worse)?.text))
 }
 
 /// Names workloads with their health: `DaemonSet cni/agent has 1 of 5 pods ready`.
@@ -171,6 +198,21 @@ mod tests {
         ] {
             assert_eq!(is_worse(&health("Deployment", revision, wanted, ready), &first, 0), worse, "{case}");
         }
+    }
+
+    // Invariant: HOLD-8
+    #[test]
+    fn new_pods_of_our_own_upgrade_must_become_ready() {
+        let [first, now] = [("1", 3), ("2", 2)].map(|(revision, ready)| {
+            let mut proxy = health("DaemonSet", revision, 3, ready);
+            (proxy.workload.namespace, proxy.workload.name) = ("kube-system".into(), "kube-proxy".into());
+            proxy
+        });
+        assert!(is_worse(&now, &first, 0));
+        let errors = [(health("DaemonSet", "1", 1, 0), "old news"), (now.clone(), "bus error")]
+            .map(|(of, text)| PodError { workload: Some(of.workload.into()), text: text.to_owned() });
+        let hold = Hold::by_workloads(&"w2".parse().unwrap(), Ok(vec![now]), &errors).unwrap().to_string();
+        assert!(hold.contains("2 of 3 pods ready. Cause: bus error. Note"), "{hold}");
     }
 
     #[test]

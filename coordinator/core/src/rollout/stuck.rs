@@ -53,6 +53,8 @@ pub enum DelayKind {
     NotBack,
     /// A command of a revoked lease still runs.
     CommandRuns,
+    /// A program of the node does not start, and the last line quotes its error.
+    NotStarting,
     /// The drain cannot evict some pods.
     DrainBlocked,
     /// A step waits for the pods or volumes that its last line names.
@@ -84,6 +86,7 @@ impl Activity<'_> {
         }
         let since = self.progressed_at?;
         let (kind, threshold) = match (self.step, self.output) {
+            (_, OutputKind::NotStarting) => (DelayKind::NotStarting, SignedDuration::MIN),
             (None, OutputKind::CommandRuns) => (DelayKind::CommandRuns, STEP_THRESHOLD),
             (Some("drain"), OutputKind::DrainBlocked) => (DelayKind::DrainBlocked, BLOCKED_DRAIN_THRESHOLD),
             (Some("drain" | "restore-schedulability"), OutputKind::Waiting) => {

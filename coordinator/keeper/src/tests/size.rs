@@ -17,7 +17,7 @@ fn facts_with(node: &str, entries: Option<BTreeMap<usize, bool>>) -> v1::NodeFac
             (v1::ClusterNode { name, ready, labels, ..Default::default() }, health)
         };
         let (nodes, workloads) = entries.into_iter().map(entry).unzip();
-        let health = Some(v1::HealthFacts { unread: String::new(), workloads });
+        let health = Some(v1::HealthFacts { workloads, ..v1::HealthFacts::default() });
         v1::ClusterFacts { nodes, health, ..facts(node, "v1.30.4").cluster.unwrap() }
     });
     v1::NodeFacts { cluster, answers: 1, ..facts(node, "v1.30.4") }

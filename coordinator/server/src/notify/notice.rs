@@ -87,6 +87,8 @@ impl RolloutSnapshot {
             }
             (RolloutPhase::Halted, _) | (_, Some(Standstill { cause: Cause::NotBack, .. })) => State::Halted,
             (_, Some(Standstill { cause: Cause::Decision, .. })) => State::NeedsDecision,
+            // The step would fail before the usual patience is over.
+            (_, Some(Standstill { cause: Cause::NotStarting, .. })) => State::Blocked { since_ms: 0 },
             (_, Some(standstill)) if standstill.cause.is_wanted() => State::Runs,
             // While a node holds a lease, waiting is normal. So the rollout counts as blocked only
             // if no node holds a lease, or if the rollout is reported as stuck.

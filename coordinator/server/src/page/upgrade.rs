@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use liftlock_core::lists::{LONGEST_LIST, listed};
 use liftlock_core::rollout::window::minutes;
+use liftlock_proto::last_error::last_error;
 use liftlock_proto::message;
 use liftlock_proto::v1::{NodePhase, RolloutPhase};
 use liftlock_view::Named as _;
@@ -165,7 +166,7 @@ impl Upgrade {
                         @if let Some(since) = standstill.since { " (since " (moment(since)) ")" }
                     }
                     @if let Some(cause) = self.cause(standstill) {
-                        p.cause { (prose(cause)) }
+                        p.cause { (prose(&cause)) }
                     }
                 }
                 @if medium.may_order() {
@@ -194,12 +195,17 @@ impl Upgrade {
         }
     }
 
-    /// The first line of the deepest cause in the failure of the node that blocks the upgrade.
-    fn cause(&self, standstill: &Standstill) -> Option<&str> {
+    /// The deepest cause in the failure of the node that blocks the upgrade, in one line. If that is a
+    /// failed command, it is the command's own error.
+    fn cause(&self, standstill: &Standstill) -> Option<String> {
         let node = self.rollout.nodes.iter().find(|node| standstill.node.as_ref() == Some(&node.name))?;
         let parts = message::parts(node.failure.as_deref()?);
-        let cause = parts.iter().rfind(|part| part.starts_with("Cause: ")).or(parts.first())?;
-        cause.lines().next()
+        let deepest =
+            parts.iter().rev().find_map(|part| match part.strip_prefix("Command's last output: ") {
+                Some(output) => Some(format!("Cause: {}", last_error(output)?)),
+                None => part.starts_with("Cause: ").then(|| (*part).to_owned()),
+            });
+        deepest.as_deref().or(parts.first().copied())?.lines().next().map(str::to_owned)
     }
 
     /// Explains why the upgrade makes no progress. If the upgrade waits until a known time, the

@@ -28,7 +28,7 @@ pub(super) fn systemctl(call: &Call) -> Result<()> {
         }
         ["stop", name] => send(call, &Ask::Stop(unit(name)), 5),
         ["reset-failed", name] => send(call, &Ask::ResetFailed(unit(name)), 1),
-        ["restart" | "start", name] => send(call, &Ask::Restart(unit(name)), 5),
+        ["restart" | "try-restart" | "start", name] => send(call, &Ask::Restart(unit(name)), 5),
         operands => Err(exit(1, format_args!("Unknown command verb {}.", operands.first().unwrap_or(&"")))),
     }
 }

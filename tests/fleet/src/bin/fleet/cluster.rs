@@ -117,6 +117,7 @@ impl Cluster {
             kubeadm_config_version: now.version(0).to_owned(),
             nodes: nodes.into_iter().map(|node| self.object(now, node)).collect(),
             health: Some(v1::HealthFacts {
+                errors: Vec::new(),
                 unread: String::new(),
                 workloads: (0..workloads).map(healthy).collect(),
             }),

@@ -37,8 +37,8 @@ impl Entry {
     fn instead(&self, world: &World, node: &str, path: &str) -> Option<String> {
         let (object, machine) = (world.cluster.nodes.get(node)?, world.machine(node)?);
         let text = machine.disk.read(path.into()).map(String::from_utf8_lossy);
-        // A failed kubeadm can leave one of its files missing or empty. It is judged when it is back.
-        let whole = || text.as_deref().filter(|text| !text.is_empty());
+        // A failed kubeadm can leave one of its files missing or damaged. It is judged when it is back.
+        let whole = || text.as_deref().filter(|text| !text.is_empty() && !machine.is_torn(path.into()));
         match &self.edit {
             Edit::File(content) => (text.as_deref() != content.as_deref()).then(|| format!("{text:?}")),
             Edit::Setting { name, value } => {

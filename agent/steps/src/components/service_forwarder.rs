@@ -1,0 +1,78 @@
+//! Waits until the cluster's Service proxy has reconnected to a restarted API server. This wait is
+//! needed only if another program, such as the network plugin, replaces kubeadm's kube-proxy.
+//!
+//! The API server tells the proxy which pods belong to a Service. After an outage of the API
+//! server, the proxy may take two minutes to reconnect. Until then it keeps sending requests to
+//! pods that were evicted in the meantime. kubeadm's kube-proxy does not need this wait: the
+//! upgrade replaces its pods, and the new pods connect at once.
+
+use std::time::Duration;
+
+use liftlock_agent_engine::context::{Context, TimeSpent};
+use liftlock_agent_host::{HostResult, RunningContainer};
+use liftlock_agent_node::kubeadm_addons::KUBE_PROXY;
+
+use super::static_pods::name_of;
+use crate::progress::api::retry_transient;
+
+/// Some clusters use another Service proxy instead of kube-proxy. This is how long that proxy may
+/// take to reconnect after a restart of the API server.
+///
+/// The limit allows 15 s for the API server to start, and 60 s for each of two attempts to
+/// reconnect. After a long outage, client-go waits up to 60 s between attempts
+/// (tools/cache/reflector.go). The first attempt tries to resume the old watch, but the API server
+/// answers that the watch has expired. The second attempt lists all objects again.
+const RECONNECTS_WITHIN: Duration = Duration::from_secs(2 * 60 + 15);
+
+/// The static pods that must be running before the API server can answer. Both pods restart after
+/// an upgrade of the kubelet, and etcd may start later than the API server.
+const API: [&str; 2] = ["etcd", "kube-apiserver"];
+
+/// Some clusters use another Service proxy instead of kube-proxy. This function gives that proxy
+/// time to reconnect: it waits until this node's API server has run for [`RECONNECTS_WITHIN`].
+///
+/// The function returns at once if the node is a worker, if the cluster has kubeadm's kube-proxy,
+/// or if the cluster has only one node.
+pub(crate) async fn wait_until_reconnected(cx: &Context) -> HostResult<()> {
+    loop {
+        let left = time_left(cx).await?;
+        if left.is_zero() {
+            return Ok(());
+        }
+        let line = format!(
+            "waiting {} s for the cluster's kube-proxy replacement to reconnect to the restarted API \
+             server. Note: Without this wait, Services could send traffic to evicted pods",
+            left.as_millis().div_ceil(1000)
+        );
+        cx.reporter.line(cx.step, &line);
+        cx.timed(TimeSpent::Wait, cx.host.clock.sleep(left)).await;
+    }
+}
+
+/// Whether [`wait_until_reconnected`] would return at once.
+pub(crate) async fn has_reconnected(cx: &Context) -> HostResult<bool> {
+    Ok(time_left(cx).await?.is_zero())
+}
+
+/// Returns how much longer the agent must wait for the Service proxy to reconnect to the API
+/// server. The wait counts from the last start of etcd or the API server on this node. Restarting
+/// the agent does not reset the wait.
+async fn time_left(cx: &Context) -> HostResult<Duration> {
+    let running = retry_transient(cx, || cx.host.runtime.running()).await?;
+    let pods = API.map(|component| name_of(cx, component));
+    let is_api =
+        |container: &&RunningContainer| container.namespace == "kube-system" && pods.contains(&container.pod);
+    // On a worker, `started` is `None`, because neither etcd nor an API server runs there. `None`
+    // is treated as time 0, so it never looks like a recent restart.
+    let started = running.iter().filter(is_api).map(|container| container.created_at_ns).max();
+    let started_ms = u64::try_from(started.unwrap_or_default() / 1_000_000).unwrap_or_default();
+    // Use the absolute difference, because the containers' start time can be in the future if the
+    // clock was set back. The agent must not wait until that future time.
+    let age = Duration::from_millis(cx.host.clock.unix_ms().abs_diff(started_ms));
+    let left = RECONNECTS_WITHIN.saturating_sub(age);
+    // In a single-node cluster, skip the wait: the evicted pods have no other node to run on.
+    let is_needed = !left.is_zero()
+        && retry_transient(cx, || KUBE_PROXY.read(&cx.host)).await?.is_none()
+        && retry_transient(cx, || cx.host.kube.nodes()).await?.len() > 1;
+    Ok(if is_needed { left } else { Duration::ZERO })
+}

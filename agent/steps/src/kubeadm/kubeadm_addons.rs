@@ -1,0 +1,203 @@
+//! Saves kubeadm's own add-ons, `CoreDNS` and kube-proxy, in the backup of each control plane. A
+//! rollback restores the add-ons if kubeadm has applied newer versions. From 1.28 on, kubeadm
+//! applies the add-ons when it upgrades the last control plane. Earlier releases of kubeadm apply
+//! them when they upgrade the first control plane.
+
+use camino::Utf8PathBuf;
+use liftlock_agent_engine::context::Context;
+use liftlock_agent_engine::step::StepFailure;
+use liftlock_agent_host::HostResult;
+use liftlock_agent_host::objects::{ObjectName, Resource};
+use liftlock_agent_node::addons::difference::{SERVER_SET_FIELDS, without_generated_fields};
+use liftlock_agent_node::backup::digest::FileDigest;
+use liftlock_agent_node::backup::index::Entry;
+use liftlock_agent_node::backup::{Backup, Folder, workloads};
+use liftlock_agent_node::edits::merge;
+use liftlock_agent_node::kubeadm_addons::{ADDONS, COREDNS, Installed, KUBE_PROXY};
+use liftlock_agent_node::yaml;
+use liftlock_proto::argv::{SKIP_PHASES_MIN_MINOR, without_addons, without_coredns_checks};
+use liftlock_proto::version::KubernetesVersion;
+use serde_json::Value;
+
+use super::command::Command;
+use crate::progress::api::retry_transient;
+use crate::progress::mark::Mark;
+use crate::written::written_objects::WrittenObjects;
+
+/// Where a workload names the add-on's image.
+const IMAGE: &str = "/spec/template/spec/containers/0/image";
+
+/// Copies the Deployment or `DaemonSet` of each add-on into a backup. The step `back-up-node`
+/// copies their `ConfigMap`s separately.
+pub(crate) async fn keep(cx: &Context, folder: &Folder) -> HostResult<Vec<Entry>> {
+    let mut entries = Vec::new();
+    cx.host.files.create_dir(&cx.permit()?, &folder.path().join(workloads::FOLDER), 0o700).await?;
+    for addon in ADDONS {
+        let Some(mut object) = retry_transient(cx, || addon.read(&cx.host)).await? else { continue };
+        // The API server sets these fields itself, so a restored object must not contain them.
+        if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
+            metadata.retain(|field, _| !SERVER_SET_FIELDS.contains(&field.as_str()));
+        }
+        let json = object.to_string();
+        let path = Utf8PathBuf::from(workloads::file(&addon));
+        cx.host.files.write(&cx.permit()?, &folder.path().join(&path), json.as_bytes(), 0o600).await?;
+        entries.push(Entry { path, digest: FileDigest::of(json.as_bytes()) });
+    }
+    Ok(entries)
+}
+
+/// Keeps kubeadm from writing an add-on that the cluster does not have, or that another tool owns.
+/// For example, a cluster may have no kube-proxy because its network plugin does that work.
+/// Installing kube-proxy there would break the traffic to Services.
+pub(crate) async fn skip_unowned(
+    cx: &Context,
+    version: KubernetesVersion,
+    command: Command,
+) -> HostResult<Command> {
+    let mut argv = command.argv;
+    for addon in ADDONS {
+        let (_, name) = addon.workload();
+        let why = match retry_transient(cx, || addon.installed(&cx.host)).await? {
+            Installed::ByKubeadm(_) => continue,
+            Installed::Not => format!("the cluster has no {name}, so the agent tells kubeadm not to add one"),
+            Installed::ByOther(sign) => {
+                format!("the agent tells kubeadm to leave the {name} alone, because {sign}")
+            }
+        };
+        cx.reporter.line(cx.step, &why);
+        if addon.name == COREDNS.name {
+            argv = without_coredns_checks(argv);
+        }
+        argv = without_addons(argv, version, &[addon.name]);
+    }
+    Ok(Command { argv, ..command })
+}
+
+/// Changes the kubeadm command of a rollback so that it skips kube-proxy. [`restore`] has already
+/// restored kube-proxy from the backup, with the operator's changes.
+///
+/// Backups from earlier releases of Liftlock do not contain kube-proxy. With such a backup, the
+/// command stays unchanged, and kubeadm replaces kube-proxy.
+pub(crate) async fn without_restored(
+    cx: &Context,
+    backup: &Backup,
+    version: KubernetesVersion,
+    command: Command,
+) -> Result<Command, StepFailure> {
+    let restored = backup.read(cx, &workloads::file(&KUBE_PROXY)).await?.map(|_| KUBE_PROXY.name);
+    Ok(Command { argv: without_addons(command.argv, version, restored.as_slice()), ..command })
+}
+
+/// Restores the add-ons that kubeadm has replaced since the backup. A rollback needs this for two
+/// reasons. First, kube-proxy must not be newer than an API server. Second, the older kubeadm
+/// refuses to run if the cluster's `CoreDNS` is newer than the version that this kubeadm installs.
+/// An operator's edits since the backup stay.
+pub(crate) async fn restore(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
+    let replaced = look(cx, backup, true).await?;
+    for Replaced { resource, name, now, without_plan, .. } in
+        replaced.iter().filter(|one| one.now != one.without_plan)
+    {
+        let file = format!("{}-{}.json", name.kind, name.name);
+        backup.folder.keep_replaced(cx, &file, now.to_string().as_bytes()).await?;
+        replace(cx, resource, name, without_plan).await?;
+        if let Some(image) = image(without_plan) {
+            cx.reporter.line(cx.step, &format!("restored the {name} with its earlier image {image}"));
+        }
+    }
+    // The record must not compare later edits with what kubeadm had written.
+    if replaced.is_empty() { Ok(()) } else { look(cx, backup, true).await.map(drop) }
+}
+
+/// Records that kubeadm may write the add-ons from now on.
+pub(crate) async fn before_kubeadm(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
+    look(cx, backup, false).await.map(drop)
+}
+
+/// Records what kubeadm has made of the add-ons. Then repeats an operator's edits of their workloads
+/// since the backup, for which kubeadm had no patches.
+pub(crate) async fn after_kubeadm(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
+    for Replaced { resource, name, saved, now, without_plan } in look(cx, backup, true).await? {
+        let mut edited = merge::values(&saved, &without_plan, &now);
+        set_version(&mut edited, &now);
+        if image(&now).is_some() && edited != now {
+            replace(cx, &resource, &name, &edited).await?;
+            cx.reporter.remark(cx.step, &format!("the {name} keeps its edits since the backup"));
+        }
+    }
+    Ok(())
+}
+
+/// An object of an add-on that kubeadm has replaced, without the fields that the cluster generates.
+struct Replaced {
+    resource: Resource,
+    name: ObjectName,
+    /// The object in the backup.
+    saved: Value,
+    now: Value,
+    /// The object in the backup, with the operator's later edits.
+    without_plan: Value,
+}
+
+/// Updates the record of the add-ons. Returns their objects in the order in which a rollback writes them.
+async fn look(cx: &Context, backup: &Backup, is_at_rest: bool) -> Result<Vec<Replaced>, StepFailure> {
+    let (mut written, mut replaced) = (WrittenObjects::read(cx, backup).await?, Vec::new());
+    let was_at_rest = written.is_at_rest;
+    // When kubeadm rolls the cluster back, it overwrites `CoreDNS`, and before 1.32 also kube-proxy. These
+    // add-ons then use the earlier images again, but have lost the operator's settings.
+    let written_again =
+        Mark::read(cx).await?.is_some_and(|mark| Some(mark.version) == backup.index.cluster_version);
+    // A change to another tool's add-on is that tool's own, unless kubeadm could not skip the add-on.
+    let can_skip = backup.index.cluster_version.is_some_and(|old| old.minor >= SKIP_PHASES_MIN_MINOR);
+    for addon in ADDONS {
+        let Some(json) = backup.read(cx, &workloads::file(&addon)).await? else { continue };
+        let before: Value = serde_json::from_slice(&json)?;
+        let now = match retry_transient(cx, || addon.installed(&cx.host)).await? {
+            Installed::ByOther(_) if can_skip => continue,
+            _ => retry_transient(cx, || addon.read(&cx.host)).await?,
+        };
+        let Some(now) = now else { continue };
+        let is_replaced = written_again || image(&now) != image(&before);
+        // If kubeadm has not come as far as this add-on, any change is an operator's.
+        written.is_at_rest = was_at_rest || !is_replaced;
+        // The workload comes last. After an interruption, it still shows that the restore must be repeated.
+        let mut objects = Vec::new();
+        let (resource, name) = addon.config_map();
+        if let Some(yaml) = backup.read(cx, &format!("configmaps/{}.yaml", addon.name)).await?
+            && let Some(found) = retry_transient(cx, || cx.host.objects.object(&resource, &name)).await?
+        {
+            objects.push((addon.config_map(), read_yaml(&name, &yaml)?, found));
+        }
+        objects.push((addon.workload(), before, now));
+        for ((resource, name), saved, now) in objects {
+            let [saved, now] = [saved, now].map(without_generated_fields);
+            let mut without_plan = written.note(&name, &saved, &now);
+            set_version(&mut without_plan, &saved);
+            replaced.extend(is_replaced.then_some(Replaced { resource, name, saved, now, without_plan }));
+        }
+    }
+    written.save(cx, backup, is_at_rest).await?;
+    Ok(replaced)
+}
+
+/// Replaces an object in the cluster with its copy from the backup. Does not create an object that
+/// somebody has deleted since the backup.
+async fn replace(cx: &Context, at: &Resource, name: &ObjectName, object: &Value) -> HostResult<()> {
+    retry_transient(cx, || async { cx.host.objects.replace(&cx.permit()?, at, name, object).await })
+        .await
+        .map(drop)
+}
+
+fn read_yaml(name: &ObjectName, content: &[u8]) -> HostResult<Value> {
+    yaml::parse(&format!("the {name} in this node's backup"), content)
+}
+
+fn image(workload: &Value) -> Option<&str> {
+    workload.pointer(IMAGE)?.as_str()
+}
+
+/// Gives a workload's image the tag that it has in `like`.
+fn set_version(workload: &mut Value, like: &Value) {
+    if let (Some(Value::String(own)), Some(other)) = (workload.pointer_mut(IMAGE), image(like)) {
+        *own = merge::image(own, other);
+    }
+}

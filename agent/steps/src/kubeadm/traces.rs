@@ -1,0 +1,29 @@
+//! Finds what `kubeadm join` leaves on a machine.
+
+use liftlock_agent_engine::context::Context;
+use liftlock_agent_host::HostResult;
+use liftlock_proto::plan::Role;
+
+/// Whether /etc/kubernetes on this machine contains a cluster's files, such as `kubelet.conf`. Such
+/// files exist if the machine belongs to a cluster, or is joining or leaving one. If any of them
+/// exists, the preflight checks of `kubeadm join` fail.
+pub(crate) async fn has_cluster_files(cx: &Context) -> HostResult<bool> {
+    let (files, layout) = (&cx.host.files, &cx.host.layout);
+    for path in ["kubelet.conf", "bootstrap-kubelet.conf", "admin.conf", "pki/ca.crt"] {
+        if files.exists(&layout.at("/etc/kubernetes").join(path)).await? {
+            return Ok(true);
+        }
+    }
+    Ok(!files.list(&layout.manifests()).await?.is_empty())
+}
+
+async fn has_etcd_data(cx: &Context) -> HostResult<bool> {
+    Ok(!cx.host.files.list(&cx.host.layout.at("/var/lib/etcd")).await?.is_empty())
+}
+
+/// Whether this machine has leftover files from a Kubernetes cluster. On a control plane, etcd's
+/// data folder counts as such a leftover. On a worker it does not: kubeadm installs no etcd on
+/// workers, so the folder belongs to somebody else's etcd.
+pub(crate) async fn has_traces(cx: &Context, role: Role) -> HostResult<bool> {
+    Ok(has_cluster_files(cx).await? || (role.is_control_plane() && has_etcd_data(cx).await?))
+}

@@ -1,0 +1,96 @@
+//! Checks that the Node is Ready and that its kubelet reports the planned version.
+//!
+//! On a control plane, the step also checks these conditions:
+//!
+//! - The new kubelet has restarted the static pods, and etcd still has its data.
+//! - kube-controller-manager and kube-scheduler have leaders.
+//! - If the cluster uses another program instead of kube-proxy, this program has reconnected to the
+//!   API server.
+//!
+//! These conditions must be true before the next node is drained. They are checked on the control
+//! plane, because a worker has no permission to check them.
+
+use async_trait::async_trait;
+use futures::join;
+use liftlock_agent_engine::context::Context;
+use liftlock_agent_engine::step::{Observed, PreState, StepFailure, StepRunner};
+use liftlock_agent_host::HostResult;
+use liftlock_agent_node::backup::Backup;
+use liftlock_proto::version::KubernetesVersion;
+
+use crate::components::static_pods::{self, Manifest, OldContainers};
+use crate::components::{controllers, kubelet, service_forwarder};
+use crate::disturbance::{Disturbance, verify_data};
+use crate::progress::api::retry_transient;
+use crate::progress::earlier_steps::RESTART_KUBELET;
+
+pub(crate) struct VerifyNode {
+    pub(crate) version: KubernetesVersion,
+    /// Whether the static pods keep their version, as in the step `verify-kubelet`.
+    pub(crate) only_kubelet: bool,
+}
+
+impl VerifyNode {
+    async fn static_pod_version(&self, cx: &Context) -> HostResult<KubernetesVersion> {
+        let manifest = if self.only_kubelet { Manifest::read(cx, "kube-apiserver").await? } else { None };
+        Ok(manifest.and_then(|manifest| manifest.version()).unwrap_or(self.version))
+    }
+}
+
+/// The static pods that this node must have. A worker has none.
+async fn expected(cx: &Context) -> HostResult<Vec<&'static str>> {
+    if !static_pods::is_control_plane(cx).await? {
+        return Ok(Vec::new());
+    }
+    static_pods::expected(cx, Backup::find(cx).await?.as_ref()).await
+}
+
+#[async_trait]
+impl StepRunner for VerifyNode {
+    /// Checks that the node is healthy and that its kubelet reports the new version. The Ready
+    /// condition alone is not enough, because a Node stays Ready for some time after its kubelet
+    /// has stopped.
+    async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
+        if !retry_transient(cx, || cx.host.kube.has_node()).await? {
+            return Ok(Observed::Absent);
+        }
+        let node = retry_transient(cx, || cx.host.kube.node()).await?;
+        let raised = node.ready
+            && node.kubelet_version == self.version.to_string()
+            && static_pods::are_settled(cx, &expected(cx).await?, self.static_pod_version(cx).await?).await?
+            && controllers::have_leaders(cx).await
+            && service_forwarder::has_reconnected(cx).await?;
+        if !raised {
+            return Ok(Observed::Absent);
+        }
+        verify_data(cx).await?;
+        Ok(Observed::Done)
+    }
+
+    /// Waits until the node is Ready. On a control plane, the new kubelet also restarts the API
+    /// server. During this restart the controller manager and the scheduler have no leaders, so the
+    /// Ready condition may be out of date. The step therefore waits for the leaders, and then waits
+    /// for Ready a second time.
+    async fn run(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
+        let expected = expected(cx).await?;
+        let version = Some(self.version);
+        let of_pods = Some(self.static_pod_version(cx).await?);
+        let settled = static_pods::wait_until_like_manifests(cx, &expected, of_pods, OldContainers::Gone);
+        let back = Box::pin(async {
+            let (ready, settled) = join!(kubelet::wait_until_ready(cx, version), settled);
+            ready.map_err(Into::into).and(settled)?;
+            static_pods::wait_for_own_api_server(cx).await
+        });
+        if RESTART_KUBELET.has_started(cx) {
+            Disturbance::Kubelet.resume(cx, back).await?;
+        } else {
+            back.await?;
+        }
+        if expected.is_empty() {
+            return Ok(());
+        }
+        controllers::wait_for_leaders(cx).await?;
+        service_forwarder::wait_until_reconnected(cx).await?;
+        Ok(kubelet::wait_until_ready(cx, version).await?)
+    }
+}

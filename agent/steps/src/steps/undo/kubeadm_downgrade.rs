@@ -1,0 +1,86 @@
+//! Takes a control plane to an earlier version with `kubeadm upgrade apply --force`.
+//!
+//! kubeadm replaces the API server first. On the way down, the controller manager and the scheduler
+//! would then be newer than their API server. So the step gives them the earlier images beforehand.
+
+use async_trait::async_trait;
+use liftlock_agent_engine::context::Context;
+use liftlock_agent_engine::step::{Observed, PreState, StepFailure, StepPolicy, StepRunner};
+use liftlock_agent_node::backup::Backup;
+use liftlock_proto::argv;
+use liftlock_proto::image::with_tag;
+use liftlock_proto::version::KubernetesVersion;
+
+use crate::components::controllers::LEADERS;
+use crate::components::static_pods::{Manifest, path_of};
+use crate::disturbance::Disturbance;
+use crate::kubeadm::command::Command;
+use crate::kubeadm::control_plane;
+use crate::steps::upgrade::kubeadm_upgrade_apply::KubeadmUpgradeApply;
+use crate::written::missing_manifests;
+use crate::written::written_files::{self, Writer};
+
+/// The step is checked and rolled back like an upgrade to the earlier version.
+pub(crate) struct KubeadmDowngrade(pub(crate) KubeadmUpgradeApply);
+
+impl KubeadmDowngrade {
+    fn command(&self) -> Command {
+        Command {
+            unit: "kubeadm-apply",
+            argv: argv::kubeadm_downgrade(self.0.version, &self.0.ignore_preflight_errors),
+        }
+    }
+}
+
+/// The manifest at `path` with the image of `version`. `None` unless it is that of a newer
+/// controller manager or scheduler.
+fn lowered(path: &str, manifest: &[u8], version: KubernetesVersion) -> Option<Vec<u8>> {
+    let component = LEADERS.into_iter().find(|component| path_of(component) == path)?;
+    let image = Manifest::parse(component, manifest).filter(|found| found.version() > Some(version))?.image;
+    Some(
+        String::from_utf8_lossy(manifest)
+            .replace(&image, &with_tag(&image, &version.to_string()))
+            .into_bytes(),
+    )
+}
+
+#[async_trait]
+impl StepRunner for KubeadmDowngrade {
+    async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
+        self.0.check(cx).await
+    }
+
+    async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
+        self.0.capture(cx).await
+    }
+
+    async fn run(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
+        let (command, files) = (self.command(), &cx.host.files);
+        if !command.is_there(cx).await? {
+            let backup = Backup::require(cx).await?;
+            missing_manifests::restore(cx, Some(&backup)).await?;
+            let lower = async {
+                for path in LEADERS.map(path_of) {
+                    let file = cx.host.layout.at(&path);
+                    if let Some(manifest) =
+                        lowered(&path, &files.read(&file).await?.unwrap_or_default(), self.0.version)
+                    {
+                        let write = async { files.rewrite(&cx.permit()?, &file, &manifest).await };
+                        written_files::during(cx, &backup, Writer::Brief, |file| file == path, write).await?;
+                    }
+                }
+                Ok(())
+            };
+            Disturbance::ApiServer.forward(cx, None, Box::pin(lower)).await?;
+        }
+        control_plane::upgrade(cx, self.0.version, &command, pre).await
+    }
+
+    async fn undo(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
+        self.0.undo(cx, pre).await
+    }
+
+    fn policy(&self) -> StepPolicy {
+        self.0.policy()
+    }
+}

@@ -1,0 +1,10 @@
+//! The record of what the plan has written. It keeps an operator's edits, and repairs damaged files.
+
+mod cut_short;
+pub(crate) mod late_edits;
+pub(crate) mod missing_manifests;
+pub(crate) mod node_files;
+mod reserve;
+mod written_file;
+pub(crate) mod written_files;
+pub(crate) mod written_objects;
