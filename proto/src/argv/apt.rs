@@ -85,6 +85,11 @@ pub fn dpkg_configure() -> Argv {
     argv(&["dpkg", "--configure", "--pending", "--force-confdef", "--force-confold"])
 }
 
+/// `dpkg --unpack`: unpacks package files, also over a half-installed package.
+pub fn dpkg_unpack(files: &[&str]) -> Argv {
+    [argv(&["dpkg", "--unpack"]), argv(files)].concat()
+}
+
 /// `dpkg --verify`: lists the files of a package that have changed or are missing.
 pub fn dpkg_verify(package: &str) -> Argv {
     argv(&["dpkg", "--verify", package])

@@ -1,6 +1,7 @@
 //! Requests to an API server with the credentials of one kubeconfig.
 
 use std::pin::pin;
+use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use camino::Utf8PathBuf;
@@ -12,12 +13,17 @@ use kube::{Client, Config, Error};
 use liftlock_agent_host::{HostError, HostResult};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::sync::Mutex;
+use tokio::time::Instant;
 
 use super::client::client;
 use super::failure::described;
 
 /// The time limit for one request. For a watch, the limit applies only until the answer begins.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// An API server forbids everything until it has read the RBAC rules. So this soon after an outage,
+/// a forbidden request may still succeed.
+const STARTS_WITHIN: Duration = Duration::from_mins(1);
 
 /// The credentials in a kubeconfig, and the API server to which they are sent.
 pub(super) struct Access {
@@ -30,6 +36,8 @@ pub(super) struct Access {
     client: Mutex<Option<Client>>,
     /// An operator's client, which is used instead of the kubeconfig. It renews its own credentials.
     given: Option<Client>,
+    /// When the server last did not answer.
+    away_at: std::sync::Mutex<Option<Instant>>,
 }
 
 /// A request that failed or was refused.
@@ -43,7 +51,14 @@ pub(super) enum Refusal {
 
 impl Access {
     pub(super) fn new(kubeconfig: Utf8PathBuf) -> Self {
-        Self { kubeconfig, server: None, is_detour: false, client: Mutex::new(None), given: None }
+        Self {
+            kubeconfig,
+            server: None,
+            is_detour: false,
+            client: Mutex::new(None),
+            given: None,
+            away_at: None.into(),
+        }
     }
 
     /// Sends all requests through `client`, which is connected to `server`.
@@ -178,6 +193,9 @@ impl Access {
             if unauthorized || matches!(refusal, Refusal::Other(_)) {
                 *self.client.lock().await = None;
             }
+            if matches!(refusal, Refusal::Other(_)) {
+                *self.away_at() = Some(Instant::now());
+            }
             if fresh || !unauthorized {
                 return Err(refusal);
             }
@@ -216,8 +234,15 @@ impl Access {
         Ok((client, true))
     }
 
+    fn away_at(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.away_at.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(super) fn error(&self, what: &str, refusal: &Refusal) -> HostError {
         let (why, transient) = match refusal {
+            Refusal::Status(status) if status.code == 403 => {
+                (error_text(status), self.away_at().is_some_and(|at| at.elapsed() < STARTS_WITHIN))
+            }
             Refusal::Status(status) => (error_text(status), !is_permanent_error(status.code)),
             Refusal::Other(why) => (why.clone(), true),
         };
@@ -232,7 +257,7 @@ pub(super) fn unreadable(error: &serde_json::Error) -> Refusal {
 /// Whether an error with this HTTP status code is permanent, so that a retry would fail in the same
 /// way.
 fn is_permanent_error(code: u16) -> bool {
-    matches!(code, 400 | 403 | 404 | 405 | 409 | 410 | 415 | 422)
+    matches!(code, 400 | 404 | 405 | 409 | 410 | 415 | 422)
 }
 
 /// The API server's error as text: its message, its causes and its code.
@@ -279,6 +304,21 @@ mod tests {
         ] {
             let status = json!({"code": code, "reason": reason, "message": message});
             assert_eq!(error_text(&serde_json::from_value(status).unwrap()), expected);
+        }
+    }
+
+    #[test]
+    fn forbidden_request_is_repeated_only_right_after_an_outage() {
+        let access = Access::new("admin.conf".into());
+        let forbidden = Refusal::Status(Box::new(kube::core::Status { code: 403, ..Default::default() }));
+        let now = Instant::now();
+        for (away_at, is_repeated) in
+            [(None, false), (Some(now), true), (now.checked_sub(STARTS_WITHIN), false)]
+        {
+            *access.away_at() = away_at;
+            assert!(
+                matches!(access.error("", &forbidden), HostError::Api { transient, .. } if transient == is_repeated)
+            );
         }
     }
 }

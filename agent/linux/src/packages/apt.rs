@@ -70,7 +70,7 @@ impl Apt {
 
     /// Runs a command that installs packages, and afterwards restores the apt holds on the
     /// packages.
-    async fn change(&self, cx: &Change<'_>, unit: &str, argv: &Argv) -> HostResult<()> {
+    pub(super) async fn change(&self, cx: &Change<'_>, unit: &str, argv: &Argv) -> HostResult<()> {
         let Change { permit, held, lines, again } = *cx;
         let argv = &if again { argv::reinstalling(argv.clone()) } else { argv.clone() };
         let to_hold = self.with_pending_holds(held.to_vec()).await?;
@@ -78,8 +78,30 @@ impl Apt {
             let note = serde_json::json!(to_hold).to_string();
             self.machine.files.write(permit, &self.pending_holds_path(), note.as_bytes(), 0o600).await?;
         }
-        self.machine.commands.run(permit, unit, argv, &self.machine.bounds().await?, lines).await?;
+        let bounds = self.machine.bounds().await?;
+        // apt does not start while a half-installed package is in none of its sources, and an installation
+        // from files has no sources.
+        let files: Vec<&str> = argv.iter().map(String::as_str).filter(|word| word.starts_with('/')).collect();
+        if !files.is_empty() && self.has_half_installed().await {
+            let (unit, unpack) = (format!("{unit}-unpack"), argv::dpkg_unpack(&files));
+            self.machine.commands.run(permit, &unit, &unpack, &bounds, lines).await?;
+            self.configure(permit, lines).await?;
+        }
+        self.machine.commands.run(permit, unit, argv, &bounds, lines).await?;
         self.hold(permit, lines).await
+    }
+
+    /// Whether dpkg has marked a package of Kubernetes with `R`, for "reinstallation required".
+    async fn has_half_installed(&self) -> bool {
+        // dpkg-query fails on a machine that has none of these packages yet.
+        let rows = self.machine.ask(&argv::dpkg_query("kube*")).await.unwrap_or_default();
+        rows.lines().any(|row| row.ends_with('R'))
+    }
+
+    async fn configure(&self, permit: &Permit, lines: &dyn Lines) -> HostResult<()> {
+        let unit = format!("liftlock-{}-dpkg-configure", permit.token());
+        let bounds = self.machine.bounds().await?;
+        self.machine.commands.run(permit, &unit, &argv::dpkg_configure(), &bounds, lines).await
     }
 
     /// Puts packages back on hold. Reads their names from the file [`Self::pending_holds_path`],
@@ -244,9 +266,7 @@ impl Manager for Apt {
         // apt also refuses to run while dpkg's journal has entries, which the audit does not report.
         let journal = machine.files.list(&machine.layout.at("/var/lib/dpkg/updates")).await?;
         if !journal.is_empty() || !machine.ask(&argv::dpkg_audit()).await?.trim().is_empty() {
-            let unit = format!("liftlock-{}-dpkg-configure", permit.token());
-            let bounds = machine.bounds().await?;
-            machine.commands.run(permit, &unit, &argv::dpkg_configure(), &bounds, lines).await?;
+            self.configure(permit, lines).await?;
         }
         self.hold(permit, lines).await
     }

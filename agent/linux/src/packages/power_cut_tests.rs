@@ -3,12 +3,14 @@
 use std::sync::{Arc, Mutex};
 
 use liftlock_agent_host::{Silent, SystemPackages as _};
+use liftlock_proto::argv;
 use liftlock_proto::packages::PackageManager;
 use serde_json::{Value, json};
 
+use super::apt::Apt;
 use super::caches::Caches;
 use super::installation::Installation;
-use super::manager::Machine;
+use super::manager::{Change, Machine};
 use super::system::System;
 use crate::testing::{NodeFolder, commands, permit};
 
@@ -56,6 +58,20 @@ async fn package_is_damaged_only_if_a_cut_has_left_a_wrong_file() {
         note_of_earlier_boot(&node, "package-kubelet", &Value::Null);
         installation.finish(PackageManager::Apt, "kubelet").await.unwrap();
         assert_eq!(installation.is_damaged(PackageManager::Apt, "kubelet").await.unwrap(), is_damaged);
+    }
+}
+
+#[tokio::test]
+async fn dpkg_unpacks_a_file_over_a_half_installed_package_before_apt_runs() {
+    for (row, is_unpacked) in [("kubeadm\t1.33.4-1.1\thHR\n", true), ("kubeadm\t1.33.4-1.1\thi \n", false)] {
+        let node = NodeFolder::new();
+        let (machine, log) = machine(&node, row);
+        let change = Change { permit: &permit(), held: &[], lines: &Silent, again: true };
+        let install = argv::apt_install_files(&["/kubeadm.deb"]);
+        Apt::new(machine, None).change(&change, "unit", &install).await.unwrap();
+        let log = log.lock().unwrap();
+        assert_eq!(log.iter().any(|line| line == "dpkg --unpack /kubeadm.deb"), is_unpacked, "{log:?}");
+        assert!(log.last().unwrap().starts_with("apt-get install"), "{log:?}");
     }
 }
 
