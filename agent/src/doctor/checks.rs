@@ -117,10 +117,7 @@ async fn disk(host: &Host, is_control_plane: bool, node: &NodeName) -> Check {
         Ok(missing) => Check::failed(
             NAME,
             format!("the disks have too little free space for an upgrade: {}", missing.join("; ")),
-            format!(
-                "free some space. `liftlock backups prune {node} --keep 1` removes old backups, but only \
-                 between upgrades"
-            ),
+            format!("free some space. `liftlock backups prune {node} --keep 1` removes old backups"),
         ),
         Err(error) => Check::failed(NAME, format!("cannot measure the free disk space. Cause: {error}"), ""),
     }
@@ -242,7 +239,6 @@ mod tests {
         let [(disk, prune), (kubeadm, install)] = found.as_slice() else { panic!("{found:?}") };
         assert_eq!((disk.as_str(), kubeadm.as_str()), ("disk", "kubeadm"));
         assert!(prune.contains("`liftlock backups prune w1 "), "{prune}");
-        assert!(prune.contains("only between upgrades"), "{prune}");
         assert_eq!(install, "install kubeadm on w1");
     }
 }

@@ -58,6 +58,16 @@ pub(crate) async fn has_reconnected(cx: &Context) -> HostResult<bool> {
 /// server. The wait counts from the last start of etcd or the API server on this node. Restarting
 /// the agent does not reset the wait.
 async fn time_left(cx: &Context) -> HostResult<Duration> {
+    let left = until_all_have_reconnected(cx).await?;
+    // In a single-node cluster, skip the wait: the evicted pods have no other node to run on.
+    let is_needed = !left.is_zero()
+        && retry_transient(cx, || KUBE_PROXY.read(&cx.host)).await?.is_none()
+        && retry_transient(cx, || cx.host.kube.nodes()).await?.len() > 1;
+    Ok(if is_needed { left } else { Duration::ZERO })
+}
+
+/// How much longer the clients of this node's API server may need to notice its last start.
+pub(crate) async fn until_all_have_reconnected(cx: &Context) -> HostResult<Duration> {
     let running = retry_transient(cx, || cx.host.runtime.running()).await?;
     let pods = API.map(|component| name_of(cx, component));
     let is_api =
@@ -69,10 +79,5 @@ async fn time_left(cx: &Context) -> HostResult<Duration> {
     // Use the absolute difference, because the containers' start time can be in the future if the
     // clock was set back. The agent must not wait until that future time.
     let age = Duration::from_millis(cx.host.clock.unix_ms().abs_diff(started_ms));
-    let left = RECONNECTS_WITHIN.saturating_sub(age);
-    // In a single-node cluster, skip the wait: the evicted pods have no other node to run on.
-    let is_needed = !left.is_zero()
-        && retry_transient(cx, || KUBE_PROXY.read(&cx.host)).await?.is_none()
-        && retry_transient(cx, || cx.host.kube.nodes()).await?.len() > 1;
-    Ok(if is_needed { left } else { Duration::ZERO })
+    Ok(RECONNECTS_WITHIN.saturating_sub(age))
 }

@@ -140,7 +140,9 @@ impl Command {
             ended
         };
         if upgrades && let Some(backup) = Backup::find(cx).await? {
-            kubeadm_folders::note(cx, &backup.folder, true).await?;
+            if !self.is_there(cx).await? {
+                kubeadm_folders::note(cx, &backup.folder, true).await?;
+            }
             let ended = Box::pin(written_files::during(cx, &backup, Writer::Upgrade, |_| true, run)).await;
             return ended.and(kubeadm_folders::note(cx, &backup.folder, false).await);
         }

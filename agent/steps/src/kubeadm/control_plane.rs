@@ -3,6 +3,7 @@
 //! kubeadm does not sync the files that it writes, so the agent syncs them. Otherwise a power cut
 //! could empty a manifest or bring back its old content, even half a minute after kubeadm wrote it.
 
+use std::cmp::Ordering;
 use std::time::Duration;
 
 use liftlock_agent_engine::context::{Context, TimeSpent};
@@ -14,7 +15,9 @@ use liftlock_proto::version::KubernetesVersion;
 
 use super::command::{self, Command};
 use super::{etcd_folders, failed_etcd, kube_proxy_last, kubeadm_addons, pause_image, shortcuts};
-use crate::components::static_pods::OldContainers;
+use crate::components::controllers::LEADERS;
+use crate::components::service_forwarder::until_all_have_reconnected;
+use crate::components::static_pods::{Manifest, OldContainers};
 use crate::components::{kubelet, missing_mirror_pods, static_pods};
 use crate::disturbance::Disturbance;
 use crate::progress::api::{RETRY_INTERVAL, retry_transient};
@@ -23,6 +26,10 @@ use crate::written::{late_edits, missing_manifests, written_files};
 
 /// How long a control plane may take to become Ready after a power cut.
 const READY_WITHIN: Duration = Duration::from_mins(5);
+
+/// How long a rollback waits for some static pods before it restores the others. On a broken node,
+/// they may need the others.
+const HEAD_START: Duration = Duration::from_secs(40);
 
 /// Checks the progress of the control plane's upgrade. The upgrade is complete if kubeadm succeeded
 /// in this plan and the control plane's containers run `version`.
@@ -84,7 +91,7 @@ async fn run_kubeadm(
     pre: &PreState,
     backup: &Backup,
 ) -> Result<(), StepFailure> {
-    let ended = shortcuts::taken_during(cx, pre, backup, command.run(cx)).await;
+    let ended = shortcuts::taken_during(cx, pre, backup, Box::pin(run_once_jobs_start(cx, command))).await;
     if ended.is_err() && cx.permit().is_ok() {
         failed_etcd::restore_unless_it_starts(cx, backup).await?;
         // Without an API server, the next attempt or the rollback looks at the add-ons.
@@ -95,6 +102,28 @@ async fn run_kubeadm(
     ended?;
     let expected = static_pods::expected(cx, Some(backup)).await?;
     static_pods::wait_until_like_manifests(cx, &expected, Some(version), OldContainers::MayLinger).await
+}
+
+/// kubeadm first gives a Job 15 s. After an outage of the API, the kubelets can need two minutes to watch
+/// their pods again, and only such a Job shows that they do.
+async fn run_once_jobs_start(cx: &Context, command: &Command) -> Result<(), StepFailure> {
+    // A command that an earlier agent process has started has options that `command` lacks.
+    let deadline = cx.host.clock.monotonic()
+        + if command.is_there(cx).await? { Duration::ZERO } else { until_all_have_reconnected(cx).await? };
+    loop {
+        let is_early = cx.host.clock.monotonic() < deadline;
+        match command.run(cx).await {
+            Err(StepFailure::Host(HostError::Command { output, .. }))
+                if is_early
+                    && output.contains("[ERROR CreateJob]")
+                    && output.contains("did not complete") =>
+            {
+                cx.reporter.line(cx.step, "waiting for the kubelets to reconnect, and to run kubeadm's Job");
+                cx.host.clock.sleep(RETRY_INTERVAL).await;
+            }
+            ended => return ended,
+        }
+    }
 }
 
 async fn warn_of_old_certificates(cx: &Context) -> HostResult<()> {
@@ -180,6 +209,30 @@ pub(crate) async fn restore_after(
 
 /// Takes the plan's changes out of the files of the control plane and of the kubelet.
 pub(crate) async fn restore_files(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
-    missing_manifests::wait_until_stopped(cx, &missing_manifests::find(cx, Some(backup)).await?).await?;
+    let missing = missing_manifests::find(cx, Some(backup)).await?;
+    missing_manifests::wait_until_stopped(cx, &missing).await?;
+    if missing.is_empty() {
+        restore_first_pods(cx, backup).await?;
+    }
     written_files::take_back(cx, backup, |_| true).await
+}
+
+/// The controllers must never have a newer minor than their API server. So they go first on the way
+/// down, and last on the way up.
+async fn restore_first_pods(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
+    const API_SERVER: &str = "kube-apiserver";
+    let minor = |manifest: Option<Manifest>| Some(manifest?.version()?.minor);
+    let now = minor(Manifest::read(cx, API_SERVER).await?);
+    let first: &[&str] = match minor(Manifest::in_backup(cx, backup, API_SERVER).await?).cmp(&now) {
+        Ordering::Less => &LEADERS,
+        Ordering::Greater => &[API_SERVER],
+        Ordering::Equal => return Ok(()),
+    };
+    let paths: Vec<String> = first.iter().map(|component| static_pods::path_of(component)).collect();
+    written_files::take_back(cx, backup, |file| paths.iter().any(|path| file == path)).await?;
+    let unlike = || static_pods::unlike_manifests(cx, first, None, OldContainers::MayLinger);
+    match static_pods::wait_until_none(cx, first.join(" and "), HEAD_START, unlike).await {
+        Err(HostError::Timeout { .. }) => Ok(()),
+        ended => Ok(ended?),
+    }
 }

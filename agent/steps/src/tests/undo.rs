@@ -1,7 +1,9 @@
 //! Tests the steps of an undo, from 1.34 back to 1.33. That undo has all of them.
 
+use std::sync::Arc;
+
 use liftlock_model::sequence::UndoSequence;
-use liftlock_model::{Shape, Twin};
+use liftlock_model::{Fault, Shape, Twin, Watch, World};
 use liftlock_proto::etcd_release::EtcdRelease;
 use liftlock_proto::plan::{Policy, Role};
 use liftlock_proto::version::KubernetesVersion;
@@ -123,5 +125,43 @@ fn steps_of_an_undo_can_run_twice_and_need_their_lease() {
     for (kind, leased) in undone().1 {
         run_twice(&kind, leased.fork());
         run_without_lease(&kind, &leased);
+    }
+}
+
+fn first_control_plane() -> Leased {
+    undone().1.into_iter().find(|(stage, _)| stage == "control plane of cp1").unwrap().1
+}
+
+#[test]
+fn api_server_does_not_go_back_below_a_worker_that_was_upgraded_meanwhile() {
+    let mut leased = first_control_plane();
+    leased.carry_until("kubeadm-downgrade");
+    leased.twin.world().cluster.nodes.get_mut("w1").unwrap().kubelet_version = NEW;
+    assert!(leased.fail("kubeadm-downgrade").contains("the kubelet of w1"));
+}
+
+#[test]
+fn rollback_never_gives_a_controller_a_newer_minor_than_its_api_server() {
+    struct Skew;
+    impl Watch for Skew {
+        fn before(&self, world: &World, node: &str, change: &str) -> Option<Fault> {
+            let machine = world.machine(node)?;
+            let is_new =
+                |name| Some(String::from_utf8_lossy(machine.manifest(name)?).contains(&NEW.to_string()));
+            let runs_new =
+                |name: &str| machine.containers.get(name).map(|it| it.image.ends_with(&NEW.to_string()));
+            let [server, scheduler] =
+                ["kube-apiserver", "kube-scheduler"].map(|name| [is_new(name), runs_new(name)]);
+            assert!(!(server.contains(&Some(false)) && scheduler.contains(&Some(true))), "before {change}");
+            None
+        }
+    }
+    let twin = Twin::new(Shape { control_planes: 1, workers: 1, version: OLD, offered: NEW });
+    let (node, role) = NODES[0];
+    let upgrade = Leased { steps: steps_of(role, NEW), ..Leased::new(&twin, node, role) };
+    for mut leased in [upgrade, first_control_plane()] {
+        leased.carry_all();
+        leased.twin.world().watch(Arc::new(Skew));
+        assert_eq!(leased.unwind_from(leased.steps.len() - 1), Ok(()));
     }
 }

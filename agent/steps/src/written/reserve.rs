@@ -17,6 +17,11 @@ pub(super) async fn save_and_take(
     folder.write_json(cx, name, record).await.map(drop)
 }
 
+/// Whether the space for the record `name` is still kept.
+pub(super) async fn is_taken(cx: &Context, folder: &Folder, name: &str) -> HostResult<bool> {
+    cx.host.files.exists(&folder.path().join(format!("{name}.reserve"))).await
+}
+
 /// Gives the space back.
 pub(super) async fn free(cx: &Context, folder: &Folder, name: &str) -> HostResult<()> {
     cx.host.files.remove_file(&cx.permit()?, &folder.path().join(format!("{name}.reserve"))).await

@@ -154,11 +154,16 @@ impl WrittenFiles {
         which: impl Fn(&Utf8Path) -> bool,
     ) -> HostResult<Self> {
         let (mut record, boot) = (Self::current(cx, backup).await?, cx.host.boot_id().await?);
+        let is_resumed = record.0.iter().all(|file| file.writer == Some(writer) && !file.is_torn(&boot))
+            && reserve::is_taken(cx, &backup.folder, &name()).await?;
         for file in record.0.iter_mut().filter(|file| which(&file.path)) {
             file.begin(cx, backup, writer, &boot).await?;
         }
-        reserve::save_and_take(cx, &backup.folder, &name(), &record).await?;
-        Ok(record)
+        match reserve::save_and_take(cx, &backup.folder, &name(), &record).await {
+            Err(error) if !is_resumed => Err(error),
+            // An earlier agent process has saved this intent. A full disk must not keep its record open.
+            _ => Ok(record),
+        }
     }
 
     /// Puts right the files whose writer `has_ended`, and saves the record. Returns whether any was damaged.

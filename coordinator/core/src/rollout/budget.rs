@@ -390,8 +390,14 @@ impl Rollout {
             let away = node.object().is_some_and(|object| !object.ready || object.unschedulable);
             away && !node.control_plane() && selectors.pool_named(node) == pool.name
         });
-        let away = self.unavailable_in_pool(planned).chain(lost.map(|node| node.name)).cloned().collect();
-        Some(PoolBudget { limit, away })
+        let (mut away, mut cordoned): (BTreeSet<_>, _) =
+            (self.unavailable_in_pool(planned).cloned().collect(), Vec::new());
+        for node in lost {
+            if away.insert(node.name.clone()) && node.object().is_some_and(|object| object.ready) {
+                cordoned.push(node.name.clone());
+            }
+        }
+        Some(PoolBudget { limit, away, cordoned })
     }
 }
 
@@ -400,6 +406,8 @@ impl Rollout {
 pub struct PoolBudget {
     limit: usize,
     away: BTreeSet<NodeName>,
+    /// Those that are only cordoned, and not by this rollout.
+    cordoned: Vec<NodeName>,
 }
 
 impl PoolBudget {
@@ -408,7 +416,13 @@ impl PoolBudget {
         if self.away.len() + usize::from(!self.away.contains(worker)) > self.limit {
             let others = self.away.iter().filter(|other| *other != worker).collect();
             let why = max_unavailable_message(&others, self.limit);
-            return Err(format!("{worker} must wait for its upgrade. Cause: {why}"));
+            let hint = self.cordoned.iter().find(|other| *other != worker).map(|other| {
+                format!(". Hint: If {other} need not stay cordoned, run `kubectl uncordon {other}`")
+            });
+            return Err(format!(
+                "{worker} must wait for its upgrade. Cause: {why}{}",
+                hint.unwrap_or_default()
+            ));
         }
         self.away.insert(worker.clone());
         Ok(())

@@ -16,6 +16,7 @@ use crate::components::static_pods::{Manifest, path_of};
 use crate::disturbance::Disturbance;
 use crate::kubeadm::command::Command;
 use crate::kubeadm::control_plane;
+use crate::progress::api::retry_transient;
 use crate::steps::upgrade::kubeadm_upgrade_apply::KubeadmUpgradeApply;
 use crate::written::missing_manifests;
 use crate::written::written_files::{self, Writer};
@@ -44,6 +45,20 @@ fn lowered(path: &str, manifest: &[u8], version: KubernetesVersion) -> Option<Ve
     )
 }
 
+/// The undo has taken all kubelets back, but someone may have upgraded or joined a worker since.
+async fn refuse_newer_kubelets(cx: &Context, version: KubernetesVersion) -> Result<(), StepFailure> {
+    let is_newer = |own: &str| own.parse::<KubernetesVersion>().is_ok_and(|own| own.minor > version.minor);
+    let nodes = retry_transient(cx, || cx.host.kube.nodes()).await?;
+    let Some(node) = nodes.iter().find(|node| !node.control_plane && is_newer(&node.kubelet_version)) else {
+        return Ok(());
+    };
+    Err(StepFailure::Refused(format!(
+        "the kubelet of {} runs {}, so it would be newer than an API server of {version}. Hint: Run `liftlock \
+         abort`, and then `liftlock undo` to take this node back too",
+        node.name, node.kubelet_version
+    )))
+}
+
 #[async_trait]
 impl StepRunner for KubeadmDowngrade {
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
@@ -59,6 +74,7 @@ impl StepRunner for KubeadmDowngrade {
         if !command.is_there(cx).await? {
             let backup = Backup::require(cx).await?;
             missing_manifests::restore(cx, Some(&backup)).await?;
+            refuse_newer_kubelets(cx, self.0.version).await?;
             let lower = async {
                 for path in LEADERS.map(path_of) {
                     let file = cx.host.layout.at(&path);
