@@ -135,12 +135,7 @@ impl Features {
             if self.add_ons && control_plane {
                 world.change(&node, |machine| machine.disk.put(ADD_ONS, MANIFEST, 0o644));
             }
-            if self.redeploy {
-                world.change(&node, |machine| {
-                    machine.disk.put(redeploy::COMMAND, "#!", 0o755);
-                    machine.disk.make_folder("/mnt/persistent/liftlock".into(), 0o700);
-                });
-            }
+            world.change(&node, |machine| self.set_up_redeploy(machine));
         }
         if self.redeploy {
             world.redeploy = Some(Arc::new(redeploy::replacement()));
@@ -150,6 +145,14 @@ impl Features {
             let (kind, data) = ("ConfigMap", json!({"size": "1"}));
             let earlier = json!({"apiVersion": "v1", "kind": kind, "metadata": metadata, "data": data});
             world.cluster.stored.put(ADD_ON, None, earlier);
+        }
+    }
+
+    /// Gives a machine the command and the store that `--redeploy` needs.
+    pub(super) fn set_up_redeploy(&self, machine: &mut Machine) {
+        if self.redeploy {
+            machine.disk.put(redeploy::COMMAND, "#!", 0o755);
+            machine.disk.make_folder("/mnt/persistent/liftlock".into(), 0o700);
         }
     }
 

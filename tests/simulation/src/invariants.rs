@@ -35,6 +35,10 @@ pub(super) struct State {
     started_leases: BTreeMap<u64, String>,
     /// Whether every node is upgraded, according to the store.
     pub(super) raised: bool,
+    /// The nodes that leases have changed since a rollout last succeeded.
+    pub(super) changed: BTreeSet<String>,
+    /// Whether the store is from an earlier time. It can then know only of each node's own later leases.
+    pub(super) is_restored: bool,
     /// Whether an operator has just asked to remove backups, which needs no lease.
     pub(super) prunes: bool,
     /// For each node, the highest fencing token of any lease that has changed the node.
@@ -211,7 +215,7 @@ impl Invariants {
     /// Records the start of a rollout of these nodes.
     pub(super) fn rollout_started(&self, nodes: Vec<String>) {
         let mut state = self.lock();
-        state.raised = false;
+        (state.raised, state.is_restored) = (false, false);
         state.leases.begin(nodes);
     }
 
@@ -439,7 +443,7 @@ impl State {
 
     fn check_change(&mut self, world: &World, node: &str, change: &str, child: bool) {
         let now = self.now;
-        let raised = self.raised;
+        let raised = self.raised || (self.is_restored && !self.changed.contains(node));
         if self.prunes && change.starts_with("remove ") && change.contains("/etc/kubernetes/tmp/") {
             return;
         }
@@ -473,6 +477,7 @@ impl State {
             let seen = format!("{node}: {change} under lease {token}, after lease {acted} was used");
             self.broken(Invariant::StaleLease, seen);
         }
+        self.changed.insert(node.to_owned());
         let acted = self.acted.entry(node.to_owned()).or_default();
         *acted = (*acted).max(token);
         if !child && now >= until {

@@ -269,7 +269,9 @@ impl Store for SimulatedStore {
         if let Some(before) = leases_before {
             self.invariants.leased(&state.leases(), &before);
             if state.all_raised() {
-                self.invariants.lock().raised = true;
+                let mut invariants = self.invariants.lock();
+                invariants.raised = true;
+                invariants.changed.clear();
             }
         }
         if state.ends_at(&self.invariants, Commit::After(number)) { Err(refused()) } else { Ok(()) }

@@ -169,9 +169,8 @@ impl Life {
             let hints = commands_in(&text);
             // A restored coordinator shows a rollout whose target the cluster may have passed.
             let version = self.site.twin.world().cluster.version;
-            let is_open =
-                |hint: &Command| hint.plans() && !matches!(hint, Command::Apply(target) if *target < version);
-            if !hints.iter().any(is_open) {
+            let is_passed = |hint: &Command| matches!(hint, Command::Apply(target) if *target < version);
+            if !hints.iter().any(Command::plans) || hints.iter().any(is_passed) {
                 break;
             }
             let times = |hint: &Command| tried.iter().filter(|one| *one == hint).count();

@@ -180,6 +180,7 @@ impl Life {
         self.site.add_agent(name);
         self.site.twin.world().change(name, |machine| {
             machine.dates_certificates = true;
+            self.site.around.set_up_redeploy(machine);
             if name.starts_with("cp") {
                 machine.add_ca_keys();
             }

@@ -77,6 +77,7 @@ impl Life {
     fn restore(&mut self) -> anyhow::Result<()> {
         let (entries, run) = self.backup.clone().context("there is no backup")?;
         self.serve(entries, run)?;
+        self.site.invariants.lock().is_restored = true;
         settle(&self.site.store, self.unix_ms())?;
         Ok(())
     }

@@ -70,6 +70,14 @@ impl Life {
     pub(super) fn edit_own_file(&mut self) {
         let (node, path) = (self.any_node(), self.random.weighted(&OWN_FILES));
         let content = self.random.percent(85).then(|| format!("# {}\n", self.site.now.as_secs()));
+        // Nothing can keep what is written to a system that is being erased.
+        let last = self.site.twin.world().changes(&node).last().unwrap_or_default().to_owned();
+        if [liftlock_model::redeploy::COMMAND, "replace the system", "-redeploy.json"]
+            .iter()
+            .any(|sign| last.contains(sign))
+        {
+            return;
+        }
         self.site.twin.world().change(&node, |machine| match &content {
             Some(content) => machine.disk.put(path, content, 0o600),
             None => drop(machine.disk.remove(path.into())),
@@ -174,6 +182,9 @@ impl Life {
         let Some(version) = self.settled_version() else { return };
         if node.starts_with('w') {
             self.run_kubeadm(node, version, "node", true);
+            if let Some(run) = &mut self.run {
+                run.excuse_from_undo(node);
+            }
         } else if !self.is_rolling_out() {
             let version = self.new_release(0);
             let mut how = format!("apply {version}");

@@ -116,6 +116,13 @@ impl Run {
         !self.has_ended && was_off && matches!(&self.wish, Wish::Replace { old, .. } if old == node)
     }
 
+    /// The person has upgraded this worker, perhaps after the undo had taken it back.
+    pub(crate) fn excuse_from_undo(&mut self, node: &str) {
+        if matches!(self.wish, Wish::Undo { .. }) {
+            self.nodes.remove(node);
+        }
+    }
+
     /// Checks the machines after the run has ended in `phase`.
     pub(crate) fn check(
         &self,
