@@ -8,6 +8,8 @@
 . "$HERE/lib/packages.sh"
 . "$HERE/lib/node-image.sh"
 . "$HERE/lib/nodes.sh"
+. "$HERE/lib/disks.sh"
+. "$HERE/lib/cuts.sh"
 . "$HERE/lib/image-store.sh"
 . "$HERE/lib/sources.sh"
 . "$HERE/lib/rpm.sh"

@@ -39,7 +39,7 @@ image_store_install() {
   from=$CACHE/$(image_store_name) into=$(outside "$1" "$CONTAINERD_ROOT")
   on "$1" systemctl stop containerd
   on "$1" find "$CONTAINERD_ROOT" -xdev -mindepth 1 -delete
-  cp --archive --link "$from/." "$into"
+  if [ -n "$(disk_of "$1")" ]; then cp --archive "$from/." "$into"; else cp --archive --link "$from/." "$into"; fi
   # The databases are the only files that containerd changes in place. So each node needs copies of
   # them instead of hard links.
   databases=("$from"/*/*.db)

@@ -117,6 +117,7 @@ cluster_up() {
   rm -f "$STATE/shape" "$STATE/gone"
   key=$(od -An -N32 -tx1 /dev/urandom | tr -d ' \n')
   nodes_remove
+  disks_prepare
   network_start
   image_store
   say "starting $CONTROL_PLANES control planes and $WORKERS workers at $FROM"

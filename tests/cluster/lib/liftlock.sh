@@ -2,6 +2,9 @@
 # The programs under test, from the built packages: the coordinator in its own container, and an
 # agent as a service on every node.
 
+# The machine of the coordinator. Scenarios may name a node.
+COORDINATOR_ON=coordinator
+
 # artifact VARIABLE PATTERN: prints the path in VARIABLE. If VARIABLE is empty, prints the newest
 # file that matches PATTERN.
 artifact() {
@@ -17,26 +20,26 @@ artifact() {
 liftlock() {
   local sign=()
   [[ -z ${SIGNED:-} || ! $1 =~ ^(apply|maintain|replace|rollback|undo)$ ]] || sign=(--sign /root/signing-key)
-  on coordinator liftlock "$@" "${sign[@]}"
+  on "$COORDINATOR_ON" liftlock "$@" "${sign[@]}"
 }
 
 # The next functions follow the README's instructions for operators, with the same commands where
 # possible.
 
-# coordinator_start: installs and starts the coordinator on its own machine
+# coordinator_start: installs and starts the coordinator
 coordinator_start() {
   local file
   file=$(artifact COORDINATOR_DEB 'target/debian/liftlock_*_amd64.deb')
-  machine coordinator
-  docker cp "$file" "${PREFIX}coordinator:/srv/liftlock.deb"
-  on coordinator apt-get install --yes /srv/liftlock.deb
+  [ "$COORDINATOR_ON" != coordinator ] || machine coordinator
+  docker cp "$file" "$PREFIX$COORDINATOR_ON:/srv/liftlock.deb"
+  on "$COORDINATOR_ON" apt-get install --yes /srv/liftlock.deb
   # The nodes cannot look up the coordinator's name, so they use its address.
-  liftlock init --name "$(node_address coordinator)"
+  liftlock init --name "$(node_address "$COORDINATOR_ON")"
   liftlock nodes
   [ -n "${SIGNED:-}" ] || return 0
   rm -f "$STATE"/signing-key*
   ssh-keygen -q -t ed25519 -N '' -f "$STATE/signing-key"
-  docker cp "$STATE/signing-key" "${PREFIX}coordinator:/root/signing-key"
+  docker cp "$STATE/signing-key" "$PREFIX$COORDINATOR_ON:/root/signing-key"
 }
 
 # agent_start NODE: installs the agent and connects it to the coordinator
@@ -64,7 +67,7 @@ operator_logs_in() {
   on operator apt-get install --yes /srv/liftlock.deb
   on operator useradd --create-home alice
   liftlock token create --operator alice |
-    as_alice liftlock login --coordinator "https://$(node_address coordinator):7443" --token-file -
+    as_alice liftlock login --coordinator "https://$(node_address "$COORDINATOR_ON"):7443" --token-file -
   as_alice liftlock nodes
 }
 
@@ -125,7 +128,7 @@ refused() {
 # liftlock_logs: saves the services' logs in $LOGS
 liftlock_logs() {
   local node
-  on "${COORDINATOR_ON:-coordinator}" journalctl --no-pager --unit liftlock --unit 'liftlock-hook@*' > "$LOGS/coordinator.log" 2>&1 || true
+  on "$COORDINATOR_ON" journalctl --no-pager --unit liftlock --unit 'liftlock-hook@*' > "$LOGS/coordinator.log" 2>&1 || true
   for node in $(nodes); do
     on "$node" journalctl --no-pager --unit liftlock-agent --unit liftlock-agent-network > "$LOGS/agent-$node.log" 2>&1 || true
     on "$node" journalctl --no-pager --unit kubelet --lines 500 > "$LOGS/kubelet-$node.log" 2>&1 || true

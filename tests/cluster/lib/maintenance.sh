@@ -19,16 +19,19 @@ runtimes_download() {
   (cd "$1" && dpkg-scanpackages --multiversion . > Packages)
 }
 
-# maintainable NODE: gives the node this repository, and lets it reboot. A container would keep the
-# boot ID of its host.
+# maintainable NODE: gives the node this repository, and lets it reboot
 maintainable() {
+  updatable "$1"
+  docker update --restart always "$PREFIX$1"
+  own_boot_id "$1"
+}
+
+updatable() { # NODE
   cached "runtimes-$NODE_KEY" runtimes_download
   docker cp "$CACHE/runtimes-$NODE_KEY" "$PREFIX$1:/srv/runtimes"
-  docker update --restart always "$PREFIX$1"
   on "$1" sh -e << 'NODE'
 echo 'deb [trusted=yes] copy:/srv/runtimes ./' > /etc/apt/sources.list.d/runtimes.list
 dpkg --install /srv/runtimes/motd_1_all.deb
-sed -i '$i cat /proc/sys/kernel/random/uuid > /run/boot_id && mount --bind /run/boot_id /proc/sys/kernel/random/boot_id' /usr/local/sbin/node-boot
 NODE
 }
 

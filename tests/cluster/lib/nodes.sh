@@ -7,7 +7,7 @@
 node_number() {
   case $1 in
     cp*) echo $((10 + ${1#cp})) ;;
-    w*) echo $((20 + ${1#w})) ;;
+    w[0-9]*) echo $((20 + ${1#w})) ;;
     coordinator) echo 2 ;;
     coordinator?) echo $((200 + ${1#coordinator})) ;;
     client) echo 3 ;;
@@ -18,6 +18,7 @@ node_number() {
     importer) echo 8 ;;
     registry) echo 9 ;;
     balancer) echo 10 ;;
+    writer) echo 199 ;;
     *) die "there is no node $1" ;;
   esac
 }
@@ -93,6 +94,10 @@ node_start() {
     docker volume create --label "$LABEL" "$(volume "$node" "$folder")"
     volumes+=(--volume "$(volume "$node" "$folder"):$folder")
   done
+  if [ -n "$(disk_of "$node")" ]; then
+    disk_make "$node"
+    for folder in "${ON_DISK[@]}"; do volumes+=(--volume "$DISKS/$node/$folder:/$folder"); done
+  fi
   for version in $(versions); do volumes+=(--volume "$(image_archive "$version"):/srv/images/$version.tar:ro"); done
   # shellcheck disable=SC2046 # one word a version
   machine "$node" --env "NODE_ROUTES=$routes" --env "NODE_SANDBOX=$(sandbox_image "$FROM")" "${volumes[@]}" --volume "$(repository $(versions)):/srv/packages:ro"
@@ -122,6 +127,7 @@ node_etcds_tools() {
 # node_prepare NODE: starts the node and installs everything that kubeadm needs
 node_prepare() {
   node_start "$1"
+  [ -z "$(disk_of "$1")" ] || own_boot_id "$1"
   node_etcds_tools "$1"
   node_install "$1" "$FROM"
   image_store_install "$1"
@@ -137,6 +143,7 @@ nodes_remove() {
   ids=$(docker ps --all --quiet --filter "label=$LABEL")
   # shellcheck disable=SC2086 # one word an id
   [ -z "$ids" ] || docker rm --force --volumes $ids > /dev/null
+  disks_remove
   ids=$(docker volume ls --quiet --filter "label=$LABEL")
   # shellcheck disable=SC2086
   [ -z "$ids" ] || docker volume rm $ids > /dev/null

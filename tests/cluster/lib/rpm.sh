@@ -93,3 +93,14 @@ dnf_used() {
 repositories_of() {
   on "$1" sh -c 'sha256sum "$0" && stat --format "%n %U:%G %a" "$0" && dnf repoquery --quiet --cacheonly --disableexcludes=all kubeadm' "$REPO_FILE"
 }
+
+check_rpms() { # VERSION: installed once, with unchanged files, and unknown to dpkg
+  local faults=0 node says name
+  for node in $(nodes); do
+    says=$(on "$node" rpm --query --queryformat '%{NAME} %{VERSION}-%{RELEASE} ' kubeadm kubectl kubelet)
+    [ "$says" = "kubeadm ${1#v}-$RPM_RELEASE kubectl ${1#v}-$RPM_RELEASE kubelet ${1#v}-$RPM_RELEASE " ] || wrong "$node: packages are $says"
+    on "$node" rpm --verify --nodeps --nomtime kubeadm kubectl kubelet || wrong "$node: files of the packages have changed"
+    ! on "$node" dpkg-query --show 'kube*' 2>/dev/null || wrong "$node: dpkg knows the packages"
+  done
+  ((faults == 0))
+}

@@ -11,7 +11,7 @@ scenario_check() { [ -f "$HERE/scenarios/$1.sh" ] || die "there is no scenario $
 scenario_names() {
   if [ "$1" = all ]; then
     # The longest scenarios start first, so that they do not run alone at the end.
-    basename --suffix=.sh life three-stops coredns-unready "$HERE"/scenarios/*.sh
+    basename --suffix=.sh power-cuts life three-stops coredns-unready "$HERE"/scenarios/*.sh
   else
     tr , '\n' <<< "$1"
   fi | awk '!seen[$0]++'

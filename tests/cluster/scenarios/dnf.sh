@@ -11,16 +11,7 @@ made() {
 
 node_install() { dnf_install "$@"; } # NODE VERSION
 
-check_packages() { # VERSION: installed once, with unchanged files, and unknown to dpkg
-  local faults=0 node says name
-  for node in $(nodes); do
-    says=$(on "$node" rpm --query --queryformat '%{NAME} %{VERSION}-%{RELEASE} ' kubeadm kubectl kubelet)
-    [ "$says" = "kubeadm ${1#v}-$RPM_RELEASE kubectl ${1#v}-$RPM_RELEASE kubelet ${1#v}-$RPM_RELEASE " ] || wrong "$node: packages are $says"
-    on "$node" rpm --verify --nodeps --nomtime kubeadm kubectl kubelet || wrong "$node: files of the packages have changed"
-    ! on "$node" dpkg-query --show 'kube*' 2>/dev/null || wrong "$node: dpkg knows the packages"
-  done
-  ((faults == 0))
-}
+check_packages() { check_rpms "$1"; } # VERSION
 
 before() {
   local node

@@ -1,12 +1,24 @@
 # shellcheck shell=bash disable=SC2034
-ABOUT="the only control plane cannot be drained after kubeadm upgrade apply, so an operator rolls it back: its files, its packages, and with kubeadm upgrade apply --force the cluster's version"
+ABOUT="the only control plane loses power and a key that kubeadm has just written. It recovers but cannot be drained, so an operator rolls it back: its files, its packages, and with kubeadm upgrade apply --force the cluster's version"
 END="rolled back" SIGNED=yes
 ACCEPT=(drain-will-halt)
 
-before() { unmanaged_pod cp1; }
+# Some requests go through the node that is off.
+APP_MAY_FAIL=yes
+
+disk_of() { [ "$1" != cp1 ] || echo xfs; }
+
+before() {
+  unmanaged_pod cp1
+  writer_start
+}
+
+fault() { cut_after_write cp1:key:1; }
 
 # after: the operator orders a rollback
 after() {
+  touch "$STATE/no-more-cuts"
+  node_is cp1 '.phase == "failed" and .step == "drain"' || die "cp1 has not come as far as its drain"
   liftlock rollback --node "${PREFIX}cp1"
   liftlock status --watch || true
   # The kube-proxy DaemonSet was the last thing that kubeadm changed. Wait until its pods are
@@ -15,6 +27,9 @@ after() {
 }
 
 proof() {
+  check_cuts 1
   [ "$(undone cp1 kubeadm-upgrade-apply)" -ge 1 ] || echo "kubeadm upgrade apply was not undone"
   [ "$(leases_of cp1)" = 2 ] || echo "cp1 did not have one lease for the upgrade and one for the rollback"
 }
+
+figures() { cut_figures; }

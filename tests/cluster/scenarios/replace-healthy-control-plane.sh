@@ -5,6 +5,8 @@ AT=$FROM
 # Requests to the app fail if they are routed through a node that is off or was removed.
 APP_MAY_FAIL=yes
 
+disk_of() { [ "$1" != cp4 ] || echo xfs; }
+
 shown() { replace_ cp2 cp4 --dry-run; }
 begun() { replace_ cp2 cp4 --yes; }
 
@@ -15,8 +17,7 @@ fault() {
   # kubeadm adds the new member to etcd before that member runs. From then on, the quorum needs
   # three of the four members.
   within 120 "the fourth member of etcd" has_members 4
-  docker kill "${PREFIX}cp4"
-  docker start "${PREFIX}cp4"
+  power_cut join cp4
 }
 
 has_members() { [ "$(etcdctl_ cp1 member list | wc -l)" = "$1" ]; }

@@ -4,20 +4,21 @@ CONTROL_PLANES=3 WORKERS=2 UNDONE=yes
 # Some requests go through the node that is off.
 APP_MAY_FAIL=yes
 
-power_cut() { docker kill "$PREFIX$1" && docker start "$PREFIX$1"; } # NODE
+disk_of() { [ "$1" != cp1 ] || echo ext4; }
 
 changes_etcd() { [ "$(etcd_of "$FROM" | cut -d. -f2)" != "$(etcd_of "$TO" | cut -d. -f2)" ]; }
 
 after() {
   day_after
+  disks_sync
   with_consent undo --detach || die "the undo has not started"
   kubeadm_upgrades cp1 kubeadm-downgrade
   within 120 "the earlier API server's manifest" on cp1 grep --quiet "kube-apiserver:$FROM" /etc/kubernetes/manifests/kube-apiserver.yaml
-  power_cut cp1
+  power_cut undo cp1
   if changes_etcd; then
     reaches cp1 downgrade-etcd
     within 120 "the earlier etcd's manifest" on cp1 grep --quiet "etcd:$(etcd_of "$FROM" | cut -c2-4)" /etc/kubernetes/manifests/etcd.yaml
-    power_cut cp1
+    power_cut undo cp1
   fi
   liftlock status --watch || die "the undo has failed"
   is_undone

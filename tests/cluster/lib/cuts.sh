@@ -1,0 +1,85 @@
+# shellcheck shell=bash
+# Cuts the power right after chosen writes, and checks what the API has confirmed meanwhile.
+
+shopt -s extglob
+
+# The folders in which writes are seen.
+WATCHED=(etc/kubernetes{,/manifests,/pki,/tmp} usr/bin var/cache/apt/archives var/lib/{kubelet,dpkg/updates,apt/lists}
+  var/lib/containerd/io.containerd.metadata.v1.bolt)
+
+# is_write KIND NODE EVENT: whether an event of inotify, such as "CLOSE_WRITE etc/x", is of this kind
+is_write() {
+  case "$1 $3" in
+    "lists MOVED_TO var/lib/apt/lists/"* | "download MOVED_TO var/cache/apt/archives/"*.deb) ;;
+    "backup CREATE,ISDIR etc/kubernetes/tmp/liftlock-"* | "dpkg MOVED_TO var/lib/dpkg/updates/"*) ;;
+    "kubeadm MOVED_TO usr/bin/kubeadm" | "kubelet MOVED_TO usr/bin/kubelet") ;;
+    "key "@(CLOSE_WRITE*|MOVED_TO)" etc/kubernetes/pki/"[a-z]*.@(key|crt)) ;;
+    "kubeconfig "@(CLOSE_WRITE*|MOVED_TO)" etc/kubernetes/"*.conf) ;;
+    "manifest MOVED_TO etc/kubernetes/manifests/"*.yaml) ;;
+    "kubelet-config "@(CLOSE_WRITE*|MOVED_TO)" var/lib/kubelet/config.yaml") ;;
+    "image MODIFY "*/meta.db)
+      find "$DISKS/$2"/var/lib/containerd/*.overlayfs/snapshots/*/fs/usr/local/bin -name 'kube-*' -cnewer "$DISKS/$2.synced" -print -quit | grep --quiet . ;;
+    *) return 1 ;;
+  esac
+}
+
+# cut_after_write NODE:KIND:N...: waits until one of these nodes has made its Nth write of that kind, cuts
+# its power, and sets CUT to that argument. Sets it to nothing if $STATE/no-more-cuts appears first. The
+# nodes in $ALSO lose their power with it.
+cut_after_write() {
+  local events watcher event path point node kind nth folders=()
+  local -A freezers=() seen=()
+  for point in "$@"; do freezers[${point%%:*}]=''; done
+  for node in "${!freezers[@]}"; do
+    freezers[$node]=$(freezer_of "$node")
+    for path in "${WATCHED[@]}"; do [ ! -d "$DISKS/$node/$path" ] || folders+=("$node/$path/"); done
+  done
+  exec {events}< <(cd "$DISKS" && exec inotifywait --monitor --quiet --event close_write,moved_to,create,modify --exclude 'dpkg-new$' --format '%e %w%f' "${folders[@]}")
+  watcher=$! CUT=''
+  while [[ -z $CUT && ! -e $STATE/no-more-cuts ]]; do
+    read -r -t 1 -u "$events" event path || { (($? > 128)) || die "inotifywait has ended"; continue; }
+    for point in "$@"; do
+      node=${point%%:*} kind=${point#*:} nth=${point##*:}
+      if [[ $path == "$node"/* ]] && is_write "${kind%:*}" "$node" "$event ${path#*/}" && ((++seen[$point] == nth)); then
+        freeze "${freezers[$node]}"
+        CUT=$point
+        break
+      fi
+    done
+  done
+  kill "$watcher"
+  exec {events}<&-
+  # shellcheck disable=SC2086 # one word a node
+  [ -z "$CUT" ] || power_cut "${DURING:-upgrade} ${kind%:*} /${path#*/}" "$node" ${ALSO:-}
+}
+
+# writer_start: creates a ConfigMap every second, and logs the time and name of each that the API confirms
+writer_start() {
+  kubectl_ create namespace writes
+  # shellcheck disable=SC2016 # the shell in the container expands this
+  container writer --volume "$STATE/keys:/srv/keys:ro" --entrypoint bash "$NODE_IMAGE" -c '
+    for ((n = 0; ; n++)); do
+      curl --silent --fail --max-time 3 --output /dev/null --cacert /srv/keys/ca.crt --cert /srv/keys/admin.pem \
+        --json "{\"metadata\": {\"name\": \"n$n\"}}" "https://$0/api/v1/namespaces/writes/configmaps" && echo "[$EPOCHSECONDS, \"n$n\"]"
+      sleep 1
+    done' "$(api_endpoint)"
+}
+
+# check_cuts COUNT: checks that the power was cut this often, that files were damaged, and that no
+# confirmed write is lost
+check_cuts() {
+  docker logs "${PREFIX}writer" > "$LOGS/writes.jsonl"
+  kubectl_ --namespace writes get configmaps -o json |
+    jq --raw-output --argjson count "$1" --slurpfile writes "$LOGS/writes.jsonl" --slurpfile cuts "$LOGS/cuts.jsonl" '
+      ([$writes[][1]] - [.items[].metadata.name] | select(length > 0) | "\(length) confirmed writes are lost"),
+      (select($writes[0][0] > $cuts[0].at or $writes[-1][0] < $cuts[-1].boot) | "the writes do not span the cuts"),
+      ($cuts | select(length < $count) | "the power was cut only \(length) times"),
+      (select([$cuts[].damaged[]] == []) | "no cut has damaged a file")'
+}
+
+# cut_figures: the time of the API counts from each boot to the next confirmed write
+cut_figures() {
+  jq --null-input --compact-output --slurpfile writes "$LOGS/writes.jsonl" --slurpfile cuts "$LOGS/cuts.jsonl" '
+    {cuts: ($cuts | length), damaged_files: ([$cuts[].damaged[]] | length), confirmed_writes: ($writes | length),
+     api_back_max_s: ([$cuts[].boot as $boot | first($writes[][0] | select(. >= $boot)) - $boot] | max)}'
+}
