@@ -31,7 +31,9 @@ const EXERCISED: [&str; 18] = [
 /// - `144`: A restored coordinator finished a rollout whose first node had been rolled back since.
 /// - `299`: A restored coordinator waited for a node that had left, and named no way out.
 /// - `500`: A rollback left a worker that had joined during the halt newer than the API server.
-const LESSONS: [u64; 4] = [136, 144, 299, 500];
+/// - `2335`: The rollback of an undo ran kubeadm for the undo's target on a further control plane.
+/// - `2957`: An agent restarted on a full disk, and a later edit passed for kubeadm's change.
+const LESSONS: [u64; 6] = [136, 144, 299, 500, 2335, 2957];
 
 #[test]
 fn random_lives_break_no_invariant() {

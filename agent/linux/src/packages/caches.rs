@@ -60,7 +60,9 @@ impl Caches<'_> {
         for note in [Filling::Lists, Filling::Downloads, Filling::Change].map(|kind| self.note(kind)) {
             if note.torn().await?.is_some() {
                 for folder in self.folders().await? {
-                    remove_changed(folder, note.path().to_owned()).await?;
+                    if !self.0.files.list(&folder).await?.is_empty() {
+                        remove_changed(folder, note.path().to_owned()).await?;
+                    }
                 }
                 note.end().await?;
             }

@@ -264,6 +264,7 @@ mod tests {
         place.put("usr/bin/kubeadm", "a program", 0o755);
         std::os::unix::fs::symlink("../../v1.30.4", place.at("usr/bin/kubelet")).unwrap();
         place.put("v1.30.4", "a program", 0o755);
+        std::fs::create_dir(&place.layout.state_dir).unwrap();
         let trees = Arc::new(RealTrees::new(place.layout.clone()));
         let host =
             Host { layout: place.layout.clone(), files: place.files.clone(), trees, ..twin.host("cp1") };

@@ -63,7 +63,7 @@ async fn error_of(runtime: &RealRuntime, status: &ContainerStatus) -> String {
     let log = inspected(runtime.files.as_ref(), &runtime.layout.at(&status.log_path), tail).await;
     let ended = format!("{}, exit code {}", status.reason, status.exit_code);
     match last_error(&log.ok().flatten().unwrap_or_default()).or_else(|| last_error(&status.message)) {
-        Some(error) => format!("{error} ({ended})"),
+        Some(line) => format!("{line} ({ended})"),
         None => format!("it has logged nothing ({ended})"),
     }
 }

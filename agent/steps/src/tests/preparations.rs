@@ -165,7 +165,7 @@ fn images_are_pulled_only_if_they_fit_on_the_disk() {
     assert_eq!(leased.changes(), [""; 0]);
     room(768 * MIB);
     leased.prepare(&pull(Role::ControlPlane)).unwrap();
-    assert_eq!(leased.changes().len(), 6);
+    assert_eq!(leased.pulls().len(), 6);
     // No space is needed for images that the node already has.
     room(0);
     leased.prepare(&pull(Role::ControlPlane)).unwrap();

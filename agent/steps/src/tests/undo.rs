@@ -10,7 +10,7 @@ use liftlock_proto::version::KubernetesVersion;
 use liftlock_testing::sample::Sample;
 
 use super::every_step::{continue_after_faults, run_twice, run_without_lease, sample, undo_after_faults};
-use super::harness::{Leased, steps_of};
+use super::harness::{FROM, Leased, TO, steps_of};
 
 const OLD: KubernetesVersion = KubernetesVersion::new(1, 33, 4);
 const NEW: KubernetesVersion = KubernetesVersion::new(1, 34, 3);
@@ -128,13 +128,13 @@ fn steps_of_an_undo_can_run_twice_and_need_their_lease() {
     }
 }
 
-fn first_control_plane() -> Leased {
-    undone().1.into_iter().find(|(stage, _)| stage == "control plane of cp1").unwrap().1
+fn downgrade_of(node: &str) -> Leased {
+    undone().1.into_iter().find(|(stage, _)| *stage == format!("control plane of {node}")).unwrap().1
 }
 
 #[test]
 fn api_server_does_not_go_back_below_a_worker_that_was_upgraded_meanwhile() {
-    let mut leased = first_control_plane();
+    let mut leased = downgrade_of("cp1");
     leased.carry_until("kubeadm-downgrade");
     leased.twin.world().cluster.nodes.get_mut("w1").unwrap().kubelet_version = NEW;
     assert!(leased.fail("kubeadm-downgrade").contains("the kubelet of w1"));
@@ -142,26 +142,26 @@ fn api_server_does_not_go_back_below_a_worker_that_was_upgraded_meanwhile() {
 
 #[test]
 fn rollback_never_gives_a_controller_a_newer_minor_than_its_api_server() {
-    struct Skew;
+    struct Skew(KubernetesVersion);
     impl Watch for Skew {
         fn before(&self, world: &World, node: &str, change: &str) -> Option<Fault> {
             let machine = world.machine(node)?;
             let is_new =
-                |name| Some(String::from_utf8_lossy(machine.manifest(name)?).contains(&NEW.to_string()));
+                |name| Some(String::from_utf8_lossy(machine.manifest(name)?).contains(&self.0.to_string()));
             let runs_new =
-                |name: &str| machine.containers.get(name).map(|it| it.image.ends_with(&NEW.to_string()));
+                |name: &str| machine.containers.get(name).map(|it| it.image.ends_with(&self.0.to_string()));
             let [server, scheduler] =
                 ["kube-apiserver", "kube-scheduler"].map(|name| [is_new(name), runs_new(name)]);
             assert!(!(server.contains(&Some(false)) && scheduler.contains(&Some(true))), "before {change}");
             None
         }
     }
-    let twin = Twin::new(Shape { control_planes: 1, workers: 1, version: OLD, offered: NEW });
-    let (node, role) = NODES[0];
-    let upgrade = Leased { steps: steps_of(role, NEW), ..Leased::new(&twin, node, role) };
-    for mut leased in [upgrade, first_control_plane()] {
+    // The upgrade to `NEW` changes the minor of etcd, so it has no rollback.
+    let twin = Twin::new(Shape { control_planes: 1, workers: 1, version: FROM, offered: TO });
+    let upgrade = Leased::new(&twin, "cp1", Role::FirstControlPlane);
+    for (mut leased, newer) in [(upgrade, TO), (downgrade_of("cp1"), NEW), (downgrade_of("cp2"), NEW)] {
         leased.carry_all();
-        leased.twin.world().watch(Arc::new(Skew));
+        leased.twin.world().watch(Arc::new(Skew(newer)));
         assert_eq!(leased.unwind_from(leased.steps.len() - 1), Ok(()));
     }
 }

@@ -106,7 +106,8 @@ impl StepRunner for KubeadmUpgradeApply {
             self.rollback_command(earlier).settle(cx).await?;
         }
         control_plane::restore(cx, &backup).await?;
-        if let Some(earlier) = backup.index.cluster_version
+        // In an undo, the first control plane sets the cluster's version, and its rollback restores it.
+        if let Some(earlier) = backup.index.cluster_version.filter(|earlier| *earlier != self.version)
             && (rollback_has_started(cx, earlier).await?
                 || retry_transient(cx, || cx.host.kube.kubeadm_config_version()).await? != earlier)
         {
