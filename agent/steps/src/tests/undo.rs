@@ -159,7 +159,7 @@ fn rollback_never_gives_a_controller_a_newer_minor_than_its_api_server() {
     // The upgrade to `NEW` changes the minor of etcd, so it has no rollback.
     let twin = Twin::new(Shape { control_planes: 1, workers: 1, version: FROM, offered: TO });
     let upgrade = Leased::new(&twin, "cp1", Role::FirstControlPlane);
-    for (mut leased, newer) in [(upgrade, TO), (downgrade_of("cp1"), NEW), (downgrade_of("cp2"), NEW)] {
+    for (mut leased, newer) in [(upgrade, TO), (downgrade_of("cp1"), NEW), (downgrade_of("cp3"), NEW)] {
         leased.carry_all();
         leased.twin.world().watch(Arc::new(Skew(newer)));
         assert_eq!(leased.unwind_from(leased.steps.len() - 1), Ok(()));
