@@ -74,6 +74,8 @@ async fn watched<T>(
 struct Failing {
     /// Falls slowly, because a program that keeps crashing also runs for moments.
     looks: u32,
+    /// systemd starts a failed kubelet every 10 s, so every second look can find it running.
+    has_just_failed: bool,
     /// The last error that operators have been told.
     told: Option<String>,
 }
@@ -81,9 +83,12 @@ struct Failing {
 impl Failing {
     async fn look(&mut self, cx: &Context) {
         let Some(error) = not_starting::find(cx).await else {
-            self.looks = self.looks.saturating_sub(1);
+            if !std::mem::take(&mut self.has_just_failed) {
+                self.looks = self.looks.saturating_sub(1);
+            }
             return;
         };
+        self.has_just_failed = true;
         self.looks = LOOKS.min(self.looks + 1);
         if self.looks == LOOKS {
             let error = without_hints(&error);
