@@ -170,7 +170,8 @@ impl Life {
             // A restored coordinator shows a rollout whose target the cluster may have passed.
             let version = self.site.twin.world().cluster.version;
             let is_passed = |hint: &Command| matches!(hint, Command::Apply(target) if *target < version);
-            if !hints.iter().any(Command::plans) || hints.iter().any(is_passed) {
+            let is_restored = self.site.invariants.lock().is_restored;
+            if !hints.iter().any(Command::plans) || (is_restored && hints.iter().any(is_passed)) {
                 break;
             }
             let times = |hint: &Command| tried.iter().filter(|one| *one == hint).count();
