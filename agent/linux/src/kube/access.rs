@@ -33,7 +33,8 @@ pub(super) struct Access {
     server: Option<String>,
     /// Whether the certificate of `server` must be valid for the server in the kubeconfig.
     is_detour: bool,
-    client: Mutex<Option<Client>>,
+    /// The client, and the content of the kubeconfig from which it was made.
+    client: Mutex<Option<(Client, Vec<u8>)>>,
     /// An operator's client, which is used instead of the kubeconfig. It renews its own credentials.
     given: Option<Client>,
     /// When the server last did not answer.
@@ -202,14 +203,25 @@ impl Access {
         }
     }
 
+    /// Returns a client, and whether it is new. It follows the kubeconfig, because kubeadm can give the
+    /// kubelet another server, and the agent must see the outages that the kubelet sees.
     async fn client(&self) -> Result<(Client, bool), Refusal> {
         if let Some(client) = &self.given {
             return Ok((client.clone(), true));
         }
         let mut kept = self.client.lock().await;
-        if let Some(client) = &*kept {
+        let content = std::fs::read(&self.kubeconfig).unwrap_or_default();
+        if let Some((client, _)) = kept.as_ref().filter(|(_, known)| *known == content) {
             return Ok((client.clone(), false));
         }
+        match self.connect().await {
+            Ok(client) => Ok((kept.insert((client, content)).0.clone(), true)),
+            // kubeadm empties the file before it writes the new content.
+            Err(unusable) => kept.as_ref().map(|(client, _)| (client.clone(), false)).ok_or(unusable),
+        }
+    }
+
+    async fn connect(&self) -> Result<Client, Refusal> {
         let unusable = |error: &(dyn std::error::Error + 'static)| {
             Refusal::Other(format!(
                 "{} is not a usable kubeconfig. Cause: {}",
@@ -229,9 +241,7 @@ impl Access {
         // This client never retries a request, because the drain must see every HTTP 429 that
         // refuses an eviction. The client also ignores the proxy in the agent's environment. That
         // proxy is meant for package repositories, not for the cluster's network.
-        let client = client(&config).map_err(|error| unusable(&*error))?;
-        *kept = Some(client.clone());
-        Ok((client, true))
+        client(&config).map_err(|error| unusable(&*error))
     }
 
     fn away_at(&self) -> MutexGuard<'_, Option<Instant>> {
