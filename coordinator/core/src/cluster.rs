@@ -177,6 +177,8 @@ pub struct Workload {
     pub name: String,
     /// How many pods the workload wants, and how many are ready.
     pub pods: Replicas,
+    /// The last error of a pod that does not start, without secrets. Known only for some `DaemonSets`.
+    pub error: Option<String>,
 }
 
 /// An argument that kubeadm-config sets for a component.

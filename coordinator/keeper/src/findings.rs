@@ -125,7 +125,7 @@ fn of_cluster(
 ) -> ClusterFindings {
     ClusterFindings {
         etcd: fact!(seeing_etcd.etcd, found => etcd(found, certificates)),
-        unready_workloads: fact!(facts.workloads, found => found.unready.iter().map(workload).collect()),
+        unready_workloads: fact!(facts.workloads, found => found.unready.iter().map(|one| workload(one, facts)).collect()),
         extra_arguments: fact!(facts.arguments, found => found.arguments.iter().map(argument).collect()),
         etcd_pin: fact!(facts.etcd_pin, found => etcd_pin(found)),
         stored: fact!(facts.stored, found => found.kinds.iter().map(stored).collect()),
@@ -200,8 +200,15 @@ fn etcd(message: &v1::EtcdFacts, certificates: &str) -> Etcd {
     }
 }
 
-fn workload(message: &v1::Workload) -> Workload {
-    Workload { name: message.name.clone(), pods: replicas(message.pods.unwrap_or_default()) }
+fn workload(message: &v1::Workload, facts: &v1::ClusterFacts) -> Workload {
+    let is_meant = |v1::WorkloadName { kind, namespace, name }: &v1::WorkloadName| {
+        let namespace = if namespace == "kube-system" { String::new() } else { format!("{namespace}/") };
+        message.name == format!("{kind} {namespace}{name}")
+    };
+    let mut errors = facts.health.iter().flat_map(|health| &health.errors);
+    let error =
+        errors.find(|error| error.workload.as_ref().is_some_and(is_meant)).map(|error| error.text.clone());
+    Workload { name: message.name.clone(), pods: replicas(message.pods.unwrap_or_default()), error }
 }
 
 fn argument(message: &v1::ExtraArgument) -> ExtraArgument {

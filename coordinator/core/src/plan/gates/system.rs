@@ -73,17 +73,22 @@ pub(super) static PODS: Gate = Gate {
     check: GateCheck::Once(|_, cluster| {
         let workloads = &cluster.findings.unready_workloads;
         Finding::of("whether the pods of kube-system are ready", workloads, |unready| {
-            let describe = |Workload { name, pods: Replicas { wanted, ready } }: &Workload| {
+            let describe = |Workload { name, pods: Replicas { wanted, ready }, .. }: &Workload| {
                 format!("{name} ({ready} of {wanted} ready)")
             };
+            let cause = unready.iter().find_map(cause).unwrap_or_default();
             let unready = listed_if_any(unready.iter().map(describe))?;
             Some(format!(
-                "pods that the cluster needs are not ready: {unready}. Hint: Repair these pods first. To \
+                "pods that the cluster needs are not ready: {unready}{cause}. Hint: Repair these pods first. To \
                  list them, run `kubectl get pods -A -o wide`"
             ))
         })
     }),
 };
+
+fn cause(workload: &Workload) -> Option<String> {
+    Some(format!(". Cause: {}", workload.error.as_ref()?))
+}
 
 /// Delays the upgrade of workers while Kubernetes replaces the kube-proxy pods.
 ///
@@ -108,8 +113,9 @@ pub(super) static KUBE_PROXIES: Gate = Gate {
             let away = situation.nodes().filter(|node| node.excused).count();
             let away = u32::try_from(away).unwrap_or(u32::MAX);
             (wanted <= MAX_NODES_TO_WAIT_FOR && wanted.saturating_sub(ready) > away).then(|| {
+                let cause = cause(proxies).unwrap_or_default();
                 format!(
-                    "kube-proxy is ready and up to date on only {ready} of {wanted} nodes. Note: On the \
+                    "kube-proxy is ready and up to date on only {ready} of {wanted} nodes{cause}. Note: On the \
                      other nodes, Services may still point to pods that a drain has evicted. Hint: To wait \
                      for the remaining kube-proxy pods, run `kubectl -n kube-system rollout status \
                      daemonset kube-proxy`"

@@ -320,7 +320,7 @@ fn refusal_names_the_node_and_its_problem() {
     });
     must_be_accepted(30, "system-pods", &["DaemonSet calico-node (4 of 5 ready)"], |report| {
         let (name, pods) = ("DaemonSet calico-node".to_owned(), Replicas { wanted: 5, ready: 4 });
-        findings(report).unready_workloads = Ok(vec![Workload { name, pods }]);
+        findings(report).unready_workloads = Ok(vec![Workload { name, pods, error: None }]);
     });
 }
 
@@ -442,13 +442,14 @@ fn no_worker_is_upgraded_during_a_rolling_update_of_kube_proxy() {
     let with = |ready, wanted| {
         let mut report = cluster_at(30);
         let (name, pods) = ("DaemonSet kube-proxy".to_owned(), Replicas { wanted, ready });
-        findings(&mut report).unready_workloads = Ok(vec![Workload { name, pods }]);
+        findings(&mut report).unready_workloads =
+            Ok(vec![Workload { name, pods, error: Some("no table".to_owned()) }]);
         report
     };
     let (few, strict) = (with(3, 5), Policy::default());
     let (gate, found) = closed_before(Role::Worker, &Situation::new(&few, version(31)), &strict).unwrap();
     assert_eq!(gate, "kube-proxy-rolling");
-    assert!(found.contains("kube-proxy is ready and up to date on only 3 of 5 nodes"), "{found}");
+    assert!(found.contains("up to date on only 3 of 5 nodes. Cause: no table"), "{found}");
     assert_eq!(
         closed(&few, Role::ControlPlane, &strict),
         None,
