@@ -82,21 +82,27 @@ struct Failing {
 
 impl Failing {
     async fn look(&mut self, cx: &Context) {
-        let Some(error) = not_starting::find(cx).await else {
-            if !std::mem::take(&mut self.has_just_failed) {
-                self.looks = self.looks.saturating_sub(1);
-            }
-            return;
-        };
-        self.has_just_failed = true;
-        self.looks = LOOKS.min(self.looks + 1);
-        if self.looks == LOOKS {
+        let found = not_starting::find(cx).await;
+        if self.count(found.is_some())
+            && let Some(error) = found
+        {
             let error = without_hints(&error);
             if self.told.is_none() {
                 cx.reporter.remark(cx.step, &error);
             }
             cx.reporter.not_starting(cx.step, self.told.insert(error));
         }
+    }
+
+    /// Counts one look, and returns whether enough of them have failed.
+    fn count(&mut self, has_failed: bool) -> bool {
+        let had_failed = std::mem::replace(&mut self.has_just_failed, has_failed);
+        if has_failed {
+            self.looks = LOOKS.min(self.looks + 1);
+        } else if !had_failed {
+            self.looks = self.looks.saturating_sub(1);
+        }
+        self.looks == LOOKS
     }
 
     /// Also names an error that has passed, because a step that fails may have put the old program back.
@@ -108,6 +114,19 @@ impl Failing {
             StepFailure::Host(HostError::LeaseLost(_)) | StepFailure::Blocked(_) => failure,
             StepFailure::Refused(why) => StepFailure::Refused(with_note(&why, &note)),
             other => StepFailure::Unproven(with_note(&other.to_string(), &note)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn program_that_keeps_crashing_is_reported_but_rare_failures_are_not() {
+        for (looks, told_at) in [("xxx", Some(2)), ("x.x.x", Some(4)), ("xx...x..x..x", None)] {
+            let mut failing = Failing::default();
+            assert_eq!(looks.chars().position(|look| failing.count(look == 'x')), told_at, "{looks}");
         }
     }
 }

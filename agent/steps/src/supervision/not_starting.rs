@@ -8,7 +8,7 @@ use liftlock_agent_node::backup::{Backup, Folder, WRITTEN_PREFIX};
 use liftlock_proto::argv;
 use liftlock_proto::last_error::last_error;
 
-use crate::components::static_pods::name_of;
+use crate::components::static_pods::{self, name_of, path_of};
 
 /// How long journalctl may take.
 const JOURNAL: Duration = Duration::from_secs(5);
@@ -38,9 +38,11 @@ pub(crate) async fn find(cx: &Context) -> Option<String> {
         }
     }
     let mut failed = match failed {
-        Ok(failed) => Some(failed).filter(|failed| !failed.is_empty())?,
+        Ok(failed) => failed,
         Err(error) => return Some(format!("the container runtime does not answer. Cause: {error}")),
     };
+    failed.extend(without_container(cx).await);
+    failed.first()?;
     let basic = ["etcd", "kube-apiserver"].map(|component| format!("kube-system/{}", name_of(cx, component)));
     let known = known(cx).await;
     failed.retain(|one| {
@@ -51,6 +53,31 @@ pub(crate) async fn find(cx: &Context) -> Option<String> {
     Some(format!("the pod {pod} does not start. Cause: {error}"))
 }
 
+/// The first static pod for which the kubelet cannot even create a container. Only its own log says why.
+async fn without_container(cx: &Context) -> Option<FailedStart> {
+    let mut pods = Vec::new();
+    for component in static_pods::ALL {
+        let is_wanted = cx.host.files.exists(&cx.host.layout.at(&path_of(component))).await.ok()?;
+        pods.extend(is_wanted.then(|| name_of(cx, component)));
+    }
+    pods.first()?;
+    let running = cx.host.runtime.running().await.ok()?;
+    pods.retain(|pod| running.iter().all(|container| container.pod != *pod));
+    pods.first()?;
+    let log = cx.host.commands.read(&argv::journalctl_last_words("kubelet"), JOURNAL).await.ok()?;
+    let mut pods = pods.iter().map(|pod| format!("kube-system/{pod}"));
+    pods.find_map(|pod| Some(FailedStart { error: creation_error(&log, &pod)?, pod }))
+}
+
+/// The kubelet's last error about this pod, unless its program has run.
+fn creation_error(log: &str, pod: &str) -> Option<String> {
+    let named = format!("\" pod=\"{pod}\"");
+    let mut failures = log.lines().rev().filter(|line| line.contains("Error syncing pod"));
+    let (_, error) = failures.find_map(|line| line.split_once(&named))?.0.split_once(" with ")?;
+    let of_runtime = error.split_once("desc = ").map_or(error, |(_, own)| own);
+    last_error(&of_runtime.replace(['\\', '"'], "")).filter(|_| !error.starts_with("CrashLoopBackOff"))
+}
+
 /// `None` until the backup is made.
 async fn known(cx: &Context) -> Option<Vec<String>> {
     let backup = Backup::find(cx).await.ok()??;
@@ -59,4 +86,22 @@ async fn known(cx: &Context) -> Option<Vec<String>> {
 
 fn name() -> String {
     format!("{WRITTEN_PREFIX}failing-pods.json")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_sandbox_image_is_quoted_from_the_log_of_a_real_kubelet() {
+        let log = include_str!("../../../../tests/fixtures/v1.32/kubelet-without-sandbox-image.txt");
+        let error = creation_error(log, "kube-system/etcd-cp1").unwrap();
+        assert!(
+            error.starts_with("failed to get sandbox image") && error.ends_with("no such host"),
+            "{error}"
+        );
+        assert_eq!(creation_error(log, "kube-system/etcd-cp"), None);
+        let later = log.replace("CreatePodSandboxError", "CrashLoopBackOff");
+        assert_eq!(creation_error(&format!("{log}{later}"), "kube-system/etcd-cp1"), None);
+    }
 }
