@@ -29,41 +29,25 @@ pub(crate) async fn taken_during<T>(
 ) -> T {
     // In a journal from an earlier Liftlock release, `pre` may be missing or incomplete.
     let allowed: Shortcuts = serde_json::from_value(pre.clone()).unwrap_or_default();
-    let api_server = async {
-        if allowed.end_useless_api_server
-            && let Err(error) = useless_api_server::stop_when_useless(cx, backup).await
-        {
-            let text = format!(
-                "cannot stop this node's old API server. Cause: {}. Note: The upgrade continues, but may \
-                 take longer",
-                message::without_hints(&error.to_string())
-            );
-            cx.reporter.line(cx.step, &text);
-        }
-    };
-    let mirror_pods = async {
-        if allowed.delete_outdated_mirror_pods
-            && let Err(error) = outdated_mirror_pods::delete_each(cx).await
-        {
-            let text = format!(
-                "cannot delete an outdated mirror pod. Cause: {}. Note: The upgrade continues, but may take \
-                 longer",
-                message::without_hints(&error.to_string())
-            );
-            cx.reporter.line(cx.step, &text);
-        }
-    };
-    let phases = async {
-        if allowed.report_running_static_pods
-            && let Err(error) = pending_mirror_pods::report_each(cx).await
-        {
-            let text = format!(
-                "cannot set the phase of a mirror pod to Running. Cause: {}. Note: The upgrade continues, \
-                 but may take longer",
-                message::without_hints(&error.to_string())
-            );
-            cx.reporter.line(cx.step, &text);
-        }
-    };
-    meanwhile(kubeadm, join3(api_server, mirror_pods, phases)).await
+    let api_server = useless_api_server::stop_when_useless(cx, backup);
+    let (outdated, pending) = (outdated_mirror_pods::delete_each(cx), pending_mirror_pods::report_each(cx));
+    let shortcuts = join3(
+        take(cx, allowed.end_useless_api_server, "stop this node's old API server", api_server),
+        take(cx, allowed.delete_outdated_mirror_pods, "delete an outdated mirror pod", outdated),
+        take(cx, allowed.report_running_static_pods, "set the phase of a mirror pod to Running", pending),
+    );
+    meanwhile(kubeadm, Box::pin(shortcuts)).await
+}
+
+async fn take(
+    cx: &Context,
+    is_allowed: bool,
+    what: &str,
+    shortcut: impl Future<Output = Result<(), StepFailure>>,
+) {
+    if is_allowed && let Err(error) = shortcut.await {
+        let cause = message::without_hints(&error.to_string());
+        let text = format!("cannot {what}. Cause: {cause}. Note: The upgrade continues, but may take longer");
+        cx.reporter.line(cx.step, &text);
+    }
 }
