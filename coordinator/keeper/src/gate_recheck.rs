@@ -207,8 +207,11 @@ impl State {
     ) -> Result<usize, Hold> {
         let Some((first, others)) = nodes.split_first() else { return Ok(0) };
         let report = self.facts.report();
-        if rollout.rollback_needs_quorum(&first.name, report) {
-            return rollout.rollback_outage(report).map_or(Ok(1), Err);
+        if rollout.rollback_needs_facts(&first.name, report) {
+            let outage = rollout
+                .rollback_outage(report)
+                .filter(|_| rollout.rollback_needs_quorum(&first.name, report));
+            return rollout.rollback_skew_of(&first.name, report).or(outage).map_or(Ok(1), Err);
         }
         let by_health =
             || self.held_by_health(rollout, &first.name, (!is_outdated).then_some(round.settled_at_ms));

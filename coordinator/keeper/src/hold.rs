@@ -105,7 +105,8 @@ impl State {
     /// A node normally waits only before its first lease. Later leases are granted at once, because
     /// an earlier lease may have left the node unhealthy, and only a new lease can repair it. There
     /// are two exceptions. If the drain of a node that is being replaced is retried, the retry waits
-    /// until the new machine accepts pods. And a control plane's rollback waits for etcd's quorum.
+    /// until the new machine accepts pods. And a control plane's rollback waits for etcd's quorum,
+    /// and while a kubelet would be too new for it.
     pub(super) fn cleared(
         &mut self,
         rollout: &Rollout,
@@ -121,7 +122,7 @@ impl State {
                 .collect()
         };
         let checked_again = those(&|node| {
-            rollout.is_retrying_drain(node) || rollout.rollback_needs_quorum(node, self.facts.report())
+            rollout.is_retrying_drain(node) || rollout.rollback_needs_facts(node, self.facts.report())
         });
         let clearance = if checked_again.is_empty() {
             self.clearance_for_first_leases(rollout, those(&is_untouched), clock)

@@ -411,8 +411,10 @@ impl State {
         let report = self.facts.report();
         let ordered = self.require_rollout()?.1.after(&order.event(0).0)?;
         let outage = ordered.rollback_outage(report).filter(|_| matches!(order, Order::Rollback(_)));
-        let why = ordered.rollback_skew(report).or_else(|| outage.map(|hold| hold.to_string()));
-        why.map_or(Ok(()), |why| Err(KeeperError::NotNow(why)))
+        ordered
+            .rollback_skew(report)
+            .or(outage)
+            .map_or(Ok(()), |why| Err(KeeperError::NotNow(why.to_string())))
     }
 
     /// Fails if the order resumes a rollout that later ones have overtaken. A restore brings such a
@@ -472,7 +474,10 @@ impl State {
         };
         let is_stuck = |node: &NodeName| {
             is_lost(node)
-                || matches!(self.holding.reason(), Some(Hold::Quorum { .. } | Hold::Silent(_)))
+                || matches!(
+                    self.holding.reason(),
+                    Some(Hold::Quorum { .. } | Hold::Skew { .. } | Hold::Silent(_))
+                )
                 || self.missing_signatures(node, Purpose::RollBack, now_ms).is_some()
         };
         self.rollout().is_some_and(|rollout| rollout.rollback_is_stuck(is_stuck))

@@ -124,7 +124,7 @@ impl Turn<'_> {
         state.ask([node.clone()], false, 0);
         state.forget_taint_update_on_reconnect(node);
         // etcd may have lost a member while the rollback waited for this agent.
-        if state.rollout().is_some_and(|rollout| rollout.rollback_needs_quorum(node, state.facts.report())) {
+        if state.rollout().is_some_and(|rollout| rollout.rollback_needs_facts(node, state.facts.report())) {
             state.reset_gate_recheck();
         }
         if let Some(held) = held {

@@ -32,8 +32,10 @@ const EXERCISED: [&str; 18] = [
 /// - `299`: A restored coordinator waited for a node that had left, and named no way out.
 /// - `500`: A rollback left a worker that had joined during the halt newer than the API server.
 /// - `2335`: The rollback of an undo ran kubeadm for the undo's target on a further control plane.
+/// - `2492`, `2926`: A rollback that was under way passed a worker that was upgraded by hand.
+/// - `2830`: After a restore, the hints named only a version that the cluster had passed.
 /// - `2957`: An agent restarted on a full disk, and a later edit passed for kubeadm's change.
-const LESSONS: [u64; 6] = [136, 144, 299, 500, 2335, 2957];
+const LESSONS: [u64; 9] = [136, 144, 299, 500, 2335, 2492, 2830, 2926, 2957];
 
 #[test]
 fn random_lives_break_no_invariant() {

@@ -136,8 +136,9 @@ fn version_rules(cluster: &ControlPlaneReport, situation: &Situation<'_>) -> Vec
         refusals.push(refusal!(
             &gates::DOWNGRADE,
             "{target} is older than {present}, the cluster's current version. Note: kubeadm does not \
-             support downgrades. Hint: Use {present} or later. Hint: To undo a rollout that has not ended, \
-             run `liftlock rollback`. Hint: To undo the last upgrade after its end, run `liftlock undo`"
+             support downgrades. Hint: Use {present} or later. `liftlock plan {present}` shows whether a node \
+             is behind. Hint: To undo a rollout that has not ended, run `liftlock rollback`. Hint: To undo \
+             the last upgrade after its end, run `liftlock undo`"
         ));
     } else if target.minor > present.minor + 1 {
         refusals.push(refusal!(

@@ -20,6 +20,7 @@ use liftlock_proto::message;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{PlannedNode, Policy, Role};
 use liftlock_proto::strategy::Part;
+use liftlock_proto::version::KubernetesVersion;
 
 use crate::cluster::{ClusterReport, UNREADABLE_FILE};
 use crate::lists::listed;
@@ -53,6 +54,13 @@ pub enum Hold {
         node: NodeName,
         /// The state of the other members.
         found: String,
+    },
+    /// The rollback of a control plane would make its API server older than a kubelet.
+    Skew {
+        /// The version to which the API server would return.
+        earlier: KubernetesVersion,
+        /// The workers with a newer kubelet, in words.
+        ahead: String,
     },
     /// The Node no longer exists in the cluster.
     NodeGone(NodeName),
@@ -169,6 +177,12 @@ impl fmt::Display for Hold {
             Self::Gate { name, found } => {
                 write!(f, "no node upgrade starts while the gate {name} is closed. Cause: {found}")
             }
+            Self::Skew { earlier, ahead } => write!(
+                f,
+                "cannot take the control planes back to {earlier}, because a newer kubelet would stay on {ahead}. \
+                 Cause: this rollout has not installed it. Hint: Run `liftlock abort` and then `liftlock undo`, \
+                 which takes every node back"
+            ),
             Self::Quorum { node, found } => write!(
                 f,
                 "{node} cannot be rolled back now, because etcd would have no quorum while this node's member \

@@ -32,6 +32,7 @@ mod retry;
 mod revoked_holder;
 mod rollback;
 mod rollback_quorum;
+mod rollback_skew;
 pub mod sparing;
 mod state;
 mod storage;

@@ -8,8 +8,7 @@ use liftlock_proto::plan::{OnFailure, PlannedNode, Purpose};
 use super::Kind;
 use super::point_of_no_return::{etcd_may_have_new_minor, is_replaced};
 use super::{Intent, NodeState, Phase, Progress, Rollout, TransitionError};
-use crate::cluster::ClusterReport;
-use crate::lists::{counted, listed_if_any};
+use crate::lists::counted;
 use crate::plan::sequence::is_for_external_etcd;
 
 /// Two limits for the message that explains an automatic rollback. The first is the maximum length
@@ -148,25 +147,6 @@ impl Rollout {
         let mut meant =
             changed.filter(|(planned, _)| node.is_none_or(|node| planned.name == *node)).peekable();
         meant.peek().is_some() && meant.all(|(_, state)| state.is_rolling_back() && state.failure().is_none())
-    }
-
-    /// Says why the ordered rollback would leave kubelets that are newer than an API server. These are
-    /// on workers that have joined, or were upgraded by hand, during the rollout.
-    pub fn rollback_skew(&self, report: &ClusterReport) -> Option<String> {
-        let earlier = self.api_servers_before?;
-        self.nodes_that_are(&[Kind::ToRollBack]).find(|(planned, _)| planned.role.is_control_plane())?;
-        let ahead = report.nodes.iter().filter(|(name, node)| {
-            let kubelet = node.object.as_ref().and_then(|object| object.kubelet_version);
-            !node.is_control_plane()
-                && kubelet.is_some_and(|kubelet| kubelet.minor > earlier.minor)
-                && self.node(name).is_none_or(|(_, state)| !state.may_be_changed())
-        });
-        let ahead = listed_if_any(ahead.map(|(name, _)| name))?;
-        Some(format!(
-            "cannot take the control planes back to {earlier}, because a newer kubelet would stay on {ahead}. \
-             Cause: this rollout has not installed it. Hint: Run `liftlock abort` and then `liftlock undo`, \
-             which takes every node back"
-        ))
     }
 
     /// Marks changed nodes for a rollback. If `node` is given, marks only that node. Otherwise

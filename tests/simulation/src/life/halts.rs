@@ -167,11 +167,7 @@ impl Life {
         while let Some(rollout) = self.rollout().filter(|rollout| rollout.phase() == RolloutPhase::Aborted) {
             let text = format!("{refusals} {}", status(&rollout));
             let hints = commands_in(&text);
-            // A restored coordinator shows a rollout whose target the cluster may have passed.
-            let version = self.site.twin.world().cluster.version;
-            let is_passed = |hint: &Command| matches!(hint, Command::Apply(target) if *target < version);
-            let is_restored = self.site.invariants.lock().is_restored;
-            if !hints.iter().any(Command::plans) || (is_restored && hints.iter().any(is_passed)) {
+            if !hints.iter().any(Command::plans) {
                 break;
             }
             let times = |hint: &Command| tried.iter().filter(|one| *one == hint).count();

@@ -181,10 +181,10 @@ impl Life {
     fn upgrade_by_hand(&mut self, node: &str) {
         let Some(version) = self.settled_version() else { return };
         if node.starts_with('w') {
-            self.run_kubeadm(node, version, "node", true);
             if let Some(run) = &mut self.run {
-                run.excuse_from_undo(node);
+                run.excuse_from_undo(&self.site.twin.world(), node);
             }
+            self.run_kubeadm(node, version, "node", true);
         } else if !self.is_rolling_out() {
             let version = self.new_release(0);
             let mut how = format!("apply {version}");

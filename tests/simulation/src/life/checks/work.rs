@@ -77,6 +77,8 @@ impl Upgrades {
 struct Before {
     changes: usize,
     kubelet: Option<KubernetesVersion>,
+    /// See [`Run::excuse_from_undo`].
+    is_excused: bool,
 }
 
 /// One applied command line, with all its stops.
@@ -100,6 +102,7 @@ impl Run {
         let before = |node: &String| Before {
             changes: world.changes(node).count(),
             kubelet: world.machine(node).and_then(kubelet),
+            is_excused: false,
         };
         let nodes = world.cluster.nodes.keys().map(|node| (node.clone(), before(node))).collect();
         Self { wish, options, began: world.now(), accepts_outage: false, has_ended: false, nodes }
@@ -116,10 +119,11 @@ impl Run {
         !self.has_ended && was_off && matches!(&self.wish, Wish::Replace { old, .. } if old == node)
     }
 
-    /// The person has upgraded this worker, perhaps after the undo had taken it back.
-    pub(crate) fn excuse_from_undo(&mut self, node: &str) {
-        if matches!(self.wish, Wish::Undo { .. }) {
-            self.nodes.remove(node);
+    /// The person is about to upgrade this worker. If an undo has finished with it, it need not go back again.
+    pub(crate) fn excuse_from_undo(&mut self, world: &World, node: &str) {
+        let installed = world.machine(node).and_then(|machine| machine.unpacked("kubelet"));
+        if let (Wish::Undo { to, .. }, Some(before)) = (&self.wish, self.nodes.get_mut(node)) {
+            before.is_excused |= installed.is_some_and(|installed| installed <= *to);
         }
     }
 
@@ -181,7 +185,7 @@ impl Run {
             Wish::Undo { to, .. } => (
                 vec![
                     (servers_run(*to), "the earlier control plane"),
-                    (installed <= Some(*to), "the earlier kubelet"),
+                    (before.is_excused || installed <= Some(*to), "the earlier kubelet"),
                 ],
                 false,
             ),
