@@ -15,6 +15,10 @@ use crate::system::RealClock;
 
 pub(super) async fn discard(runtime: &RealRuntime, images: &[String], since_ms: u64) -> HostResult<()> {
     for image in images {
+        // The runtime would remove every tag. With a second one, the node had these layers before.
+        if runtime.image_status(image, false).await?.image.is_some_and(|found| found.repo_tags.len() > 1) {
+            continue;
+        }
         let (what, request) =
             (format!("cannot remove the image {image}"), RemoveImageRequest { image: Some(spec(image)) });
         runtime.call::<_, ()>(&what, "ImageService/RemoveImage", PULL, request).await?;

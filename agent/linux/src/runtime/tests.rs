@@ -103,7 +103,11 @@ impl ImageService for Stub {
 
     async fn image_status(&self, request: Request<ImageStatusRequest>) -> Answer<ImageStatusResponse> {
         let name = request.into_inner().image.unwrap_or_default().image;
-        let image = (name == "there:1").then(|| image("sha256:aa", &["there:1"], &[]));
+        let image = match name.as_str() {
+            "there:1" => Some(image("sha256:aa", &["there:1"], &[])),
+            "same:2" => Some(image("sha256:bb", &["same:1", "same:2"], &[])),
+            _ => None,
+        };
         Ok(Response::new(ImageStatusResponse { image, ..ImageStatusResponse::default() }))
     }
 
@@ -254,4 +258,15 @@ async fn all_running_containers_are_stopped_with_their_grace_period() {
     stopped.sort();
     let expected = ["id-of-by-digest", "id-of-by-id", "id-of-by-tag"].map(|id| (id.to_owned(), 30));
     assert_eq!(stopped, expected);
+}
+
+#[tokio::test]
+async fn image_that_the_node_had_under_another_tag_is_not_discarded() {
+    for (name, is_removed) in [("there:1", true), ("same:2", false)] {
+        let (_folder, stub, runtime) = start("v1");
+        // The stub does not tell its name, which the client asks for last.
+        runtime.discard_images(&[name.to_owned()], 0).await.unwrap_err();
+        let asked = stub.asked.lock().unwrap().clone();
+        assert_eq!(asked.iter().any(|path| path.ends_with("/RemoveImage")), is_removed, "{asked:?}");
+    }
 }
