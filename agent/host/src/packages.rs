@@ -26,6 +26,8 @@ pub trait Packages: Send + Sync {
     /// The installed version of each package: `kubeadm` → `1.19.7-00`. Omits packages that are half
     /// installed, or whose files a power cut has damaged.
     async fn installed(&self) -> HostResult<BTreeMap<String, String>>;
+    /// Like [`Self::installed`], but with the packages whose installation is unfinished.
+    async fn present(&self) -> HostResult<BTreeMap<String, String>>;
     /// The Kubernetes versions for which the repositories offer kubeadm, kubelet and kubectl,
     /// oldest first. If each minor version has its own repository, this method also searches the
     /// repositories of later minor versions.

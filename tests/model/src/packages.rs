@@ -49,6 +49,12 @@ impl Packages for NodeTwin {
         })
     }
 
+    async fn present(&self) -> HostResult<BTreeMap<String, String>> {
+        self.machine(|machine| {
+            machine.packages.iter().map(|(name, package)| (name.clone(), package.version.clone())).collect()
+        })
+    }
+
     async fn offered(&self) -> HostResult<Vec<KubernetesVersion>> {
         Ok(self.world(|world| world.offered.clone()))
     }

@@ -35,7 +35,8 @@ const EXERCISED: [&str; 18] = [
 /// - `2492`, `2926`: A rollback that was under way passed a worker that was upgraded by hand.
 /// - `2830`: After a restore, the hints named only a version that the cluster had passed.
 /// - `2957`: An agent restarted on a full disk, and a later edit passed for kubeadm's change.
-const LESSONS: [u64; 9] = [136, 144, 299, 500, 2335, 2492, 2830, 2926, 2957];
+/// - `3660`: After an abort, a half-installed kubelet counted as not installed.
+const LESSONS: [u64; 10] = [136, 144, 299, 500, 2335, 2492, 2830, 2926, 2957, 3660];
 
 #[test]
 fn random_lives_break_no_invariant() {

@@ -82,7 +82,7 @@ impl Apt {
         // apt does not start while a half-installed package is in none of its sources, and an installation
         // from files has no sources.
         let files: Vec<&str> = argv.iter().map(String::as_str).filter(|word| word.starts_with('/')).collect();
-        if !files.is_empty() && self.has_half_installed().await {
+        if !files.is_empty() && self.has_half_installed("kube*").await {
             let (unit, unpack) = (format!("{unit}-unpack"), argv::dpkg_unpack(&files));
             self.machine.commands.run(permit, &unit, &unpack, &bounds, lines).await?;
             self.configure(permit, lines).await?;
@@ -91,17 +91,21 @@ impl Apt {
         self.hold(permit, lines).await
     }
 
-    /// Whether dpkg has marked a package of Kubernetes with `R`, for "reinstallation required".
-    async fn has_half_installed(&self) -> bool {
+    /// Whether dpkg has marked one of these packages with `R`, for "reinstallation required".
+    async fn has_half_installed(&self, pattern: &str) -> bool {
         // dpkg-query fails on a machine that has none of these packages yet.
-        let rows = self.machine.ask(&argv::dpkg_query("kube*")).await.unwrap_or_default();
+        let rows = self.machine.ask(&argv::dpkg_query(pattern)).await.unwrap_or_default();
         rows.lines().any(|row| row.ends_with('R'))
     }
 
     async fn configure(&self, permit: &Permit, lines: &dyn Lines) -> HostResult<()> {
         let unit = format!("liftlock-{}-dpkg-configure", permit.token());
         let bounds = self.machine.bounds().await?;
-        self.machine.commands.run(permit, &unit, &argv::dpkg_configure(), &bounds, lines).await
+        match self.machine.commands.run(permit, &unit, &argv::dpkg_configure(), &bounds, lines).await {
+            // dpkg refuses such a package, and configures the others. The next installation repairs it.
+            Err(error) if error.is_command_failure() && self.has_half_installed("*").await => Ok(()),
+            ended => ended,
+        }
     }
 
     /// Puts packages back on hold. Reads their names from the file [`Self::pending_holds_path`],
@@ -162,6 +166,10 @@ impl Manager for Apt {
             installed.remove(&package);
         }
         Ok(installed)
+    }
+
+    async fn present(&self) -> HostResult<BTreeMap<String, String>> {
+        Ok(output::present(&self.machine.ask(&argv::dpkg_query("kube*")).await?))
     }
 
     async fn held(&self) -> HostResult<Vec<String>> {

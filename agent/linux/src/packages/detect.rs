@@ -175,6 +175,10 @@ impl Packages for NodePackages {
         Ok(installed)
     }
 
+    async fn present(&self) -> HostResult<BTreeMap<String, String>> {
+        self.chosen().await?.present().await
+    }
+
     async fn offered(&self) -> HostResult<Vec<KubernetesVersion>> {
         let manager = self.chosen().await?;
         if let Some(directory) = manager.directory() {

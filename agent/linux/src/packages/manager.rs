@@ -61,6 +61,10 @@ pub(super) trait Manager: Send + Sync {
     /// The installed version of each package. Leaves out packages that are not completely
     /// installed.
     async fn installed(&self) -> HostResult<BTreeMap<String, String>>;
+    /// Also the packages that are not completely installed.
+    async fn present(&self) -> HostResult<BTreeMap<String, String>> {
+        self.installed().await
+    }
     async fn held(&self) -> HostResult<Vec<String>> {
         Ok(Vec::new())
     }

@@ -46,6 +46,15 @@ pub(super) fn installed(text: &str) -> BTreeMap<String, String> {
     text.lines().filter_map(whole).collect()
 }
 
+/// Like [`installed`], but leaves out only the packages that dpkg has removed or never had.
+pub(super) fn present(text: &str) -> BTreeMap<String, String> {
+    let row = |(package, rest): (&str, &str)| {
+        let (version, status) = rest.split_once('\t')?;
+        (!status.contains(['n', 'c'])).then(|| (package.to_owned(), version.to_owned()))
+    };
+    rows(text).filter_map(row).collect()
+}
+
 /// The name and version in each row of `rpm --query --all` or `dnf repoquery`. dnf 4 prints an
 /// empty line after each row.
 pub(super) fn rows(text: &str) -> impl Iterator<Item = (&str, &str)> {
@@ -69,6 +78,15 @@ pub(super) fn installed_once(text: &str) -> BTreeMap<String, String> {
         _ => None,
     });
     once.collect()
+}
+
+/// Maps each package of rpm to its version. An interrupted upgrade leaves two, of which the older counts.
+pub(super) fn oldest_installed(text: &str) -> BTreeMap<String, String> {
+    let oldest = by_name(text).into_iter().filter_map(|(name, versions)| {
+        let version = versions.into_iter().min_by(|one, other| compare(PackageFormat::Rpm, one, other))?;
+        Some((name.to_owned(), version.to_owned()))
+    });
+    oldest.collect()
 }
 
 /// Finds Kubernetes packages that are installed in several versions. Returns their older versions,

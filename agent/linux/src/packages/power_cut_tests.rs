@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use liftlock_agent_host::{Silent, SystemPackages as _};
+use liftlock_agent_host::{HostError, Silent, SystemPackages as _};
 use liftlock_proto::argv;
 use liftlock_proto::packages::PackageManager;
 use serde_json::{Value, json};
@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 use super::apt::Apt;
 use super::caches::Caches;
 use super::installation::Installation;
-use super::manager::{Change, Machine};
+use super::manager::{Change, Machine, Manager as _};
+use super::output;
 use super::system::System;
 use crate::testing::{NodeFolder, commands, permit};
 
@@ -99,4 +100,30 @@ async fn interrupted_rpm_update_is_installed_again_and_keeps_the_old_kernel() {
         assert!(log.last().is_some_and(|line| line.contains(verb) && line.ends_with(builds)), "{log:?}");
         assert!(system.unbootable().await.unwrap().is_empty());
     }
+}
+
+#[tokio::test]
+async fn repair_leaves_a_package_that_dpkg_cannot_configure_to_the_installation() {
+    for (row, goes_on) in [("kubeadm\t1.32.3-1.1\tiUR\n", true), ("kubeadm\t1.32.3-1.1\tiF \n", false)] {
+        let node = NodeFolder::new();
+        let commands = commands(move |argv, _| {
+            if *argv != argv::dpkg_configure() {
+                return Ok(row.to_owned());
+            }
+            Err(HostError::Command {
+                argv: argv.clone(),
+                status: "exit status 1".to_owned(),
+                output: String::new(),
+            })
+        });
+        let apt = Apt::new(Arc::new(Machine::new(node.layout.clone(), node.files.clone(), commands)), None);
+        assert_eq!(apt.repair(&permit(), &Silent).await.is_ok(), goes_on, "{row}");
+    }
+}
+
+#[test]
+fn unfinished_package_is_present_and_a_removed_one_is_not() {
+    let kubelet = [("kubelet".to_owned(), "1.32.9-1".to_owned())].into();
+    assert_eq!(output::present("kubeadm\t\tun \nkubectl\t1.32.9-1\trc \nkubelet\t1.32.9-1\tiUR\n"), kubelet);
+    assert_eq!(output::oldest_installed("kubelet\t1.32.10-1\nkubelet\t1.32.9-1\n"), kubelet);
 }

@@ -159,6 +159,10 @@ impl Manager for Rpm {
         Ok(output::installed_once(&self.machine.ask(&argv::rpm_query("kube*")).await?))
     }
 
+    async fn present(&self) -> HostResult<BTreeMap<String, String>> {
+        Ok(output::oldest_installed(&self.machine.ask(&argv::rpm_query("kube*")).await?))
+    }
+
     async fn known(&self) -> HostResult<Vec<KubernetesVersion>> {
         self.offers(&self.installer.commands.query(&KUBERNETES_PACKAGES)).await
     }

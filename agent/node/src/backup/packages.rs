@@ -26,9 +26,18 @@ pub struct PackageState {
 impl PackageState {
     /// Reads which packages are installed now, and which are on hold.
     pub async fn now(host: &Host) -> HostResult<Self> {
-        let (installed, mut held) = try_join(host.packages.installed(), host.packages.held()).await?;
+        try_join(host.packages.installed(), host.packages.held()).await.map(Self::of)
+    }
+
+    /// The state for a backup. It has the packages that an aborted rollout has left unfinished too,
+    /// because the steps upgrade and roll back only the packages in the backup.
+    pub async fn to_back_up(host: &Host) -> HostResult<Self> {
+        try_join(host.packages.present(), host.packages.held()).await.map(Self::of)
+    }
+
+    fn of((installed, mut held): (BTreeMap<String, String>, Vec<String>)) -> Self {
         held.sort();
-        Ok(Self { installed, held })
+        Self { installed, held }
     }
 
     /// Returns the packages that were installed or on hold before the plan changed the node. Reads

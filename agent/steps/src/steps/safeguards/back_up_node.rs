@@ -191,7 +191,7 @@ impl StepRunner for BackUpNode {
         let (files, (cluster_version, cluster), installed, node, (patches, edited)) = try_join5(
             Self::copy_files(cx, &folder),
             self.copy_cluster(cx, &folder),
-            PackageState::now(&cx.host),
+            PackageState::to_back_up(&cx.host),
             kubelet::keep_node(cx, &folder),
             keep_edits(cx, self.role, &folder),
         )
