@@ -31,8 +31,8 @@ pub(super) struct State {
     nodes: BTreeMap<String, NodeInvariants>,
     /// The fencing token of every lease that was ever in the store.
     committed: BTreeSet<u64>,
-    /// A description of each lease that an agent has started, by fencing token.
-    started_leases: BTreeMap<u64, String>,
+    /// The node and a description of each lease that an agent has started, by fencing token.
+    started_leases: BTreeMap<u64, (String, String)>,
     /// Whether every node is upgraded, according to the store.
     pub(super) raised: bool,
     /// The nodes that leases have changed since a rollout last succeeded.
@@ -194,6 +194,11 @@ impl Invariants {
         }
     }
 
+    /// The store is lost. So nothing remembers the tokens of machines that are not among the `nodes`.
+    pub(super) fn loses_store(&self, nodes: &[String]) {
+        self.lock().started_leases.retain(|_, (node, _)| nodes.contains(node));
+    }
+
     /// Records the leases that a commit has added to the store, and checks their fencing tokens.
     /// `before` holds the leases before the commit, and `leases` those after it. Both map a node's
     /// position in the plan to its fencing token.
@@ -201,7 +206,7 @@ impl Invariants {
         let mut state = self.lock();
         for (node, token) in leases.iter().filter(|(node, token)| before.get(node) != Some(token)) {
             state.log(|| format!("the store contains lease {token} of {node}"));
-            if let Some((highest, lease)) =
+            if let Some((highest, (_, lease))) =
                 state.started_leases.last_key_value().filter(|(at, _)| *at >= token)
             {
                 let seen =
@@ -255,12 +260,12 @@ impl Invariants {
         let lease = format!("{:?} of {node} by {}", header.purpose, header.plan);
         state.log(|| format!("{node} starts the journal of lease {token}, {lease}"));
         match state.started_leases.get(&token) {
-            Some(earlier) if *earlier != lease => {
+            Some((_, earlier)) if *earlier != lease => {
                 let seen = format!("token {token} belongs to two leases: {lease}, and {earlier}");
                 state.broken(Invariant::TokensRise, seen);
             }
             _ => {
-                state.started_leases.insert(token, lease);
+                state.started_leases.insert(token, (node.to_owned(), lease));
             }
         }
         let seen = JournalSeen {

@@ -86,6 +86,9 @@ impl Life {
     fn serve(&mut self, entries: Entries, run: Option<super::Run>) -> anyhow::Result<()> {
         anyhow::ensure!(self.site.keeper.is_some(), "the coordinator is down");
         self.site.end_coordinator(Duration::from_secs(1));
+        if entries.is_empty() {
+            self.site.invariants.loses_store(&self.nodes());
+        }
         self.site.store.replace(entries);
         self.site.invariants.lock().leases.workers_first =
             run.as_ref().is_some_and(super::Run::may_start_with_workers);
