@@ -9,6 +9,7 @@
 . "$HERE/lib/node-image.sh"
 . "$HERE/lib/nodes.sh"
 . "$HERE/lib/disks.sh"
+. "$HERE/lib/vms.sh"
 . "$HERE/lib/cuts.sh"
 . "$HERE/lib/image-store.sh"
 . "$HERE/lib/sources.sh"

@@ -18,36 +18,45 @@ is_write() {
     "manifest MOVED_TO etc/kubernetes/manifests/"*.yaml) ;;
     "kubelet-config "@(CLOSE_WRITE*|MOVED_TO)" var/lib/kubelet/config.yaml") ;;
     "image MODIFY "*/meta.db)
-      find "$DISKS/$2"/var/lib/containerd/*.overlayfs/snapshots/*/fs/usr/local/bin -name 'kube-*' -cnewer "$DISKS/$2.synced" -print -quit | grep --quiet . ;;
+      find "$DISKS/$2"/var/lib/containerd/*.overlayfs/snapshots/*/fs/usr/local/bin -name 'kube-*' -cnewer "$DISKS/$2/var/synced" -print -quit | grep --quiet . ;;
     *) return 1 ;;
   esac
+}
+
+writes_of() { # NODE
+  on_disk "$1" "inotifywait --monitor --quiet --event close_write,moved_to,create,modify --exclude 'dpkg-new$' --format '%e $1/%w%f' \
+    \$(ls -dp ${WATCHED[*]} 2> /dev/null)"
+}
+
+kill_tree() { # PID
+  local child children
+  children=$(pgrep --parent "$1") || true
+  kill "$1" 2> /dev/null || true
+  for child in $children; do kill_tree "$child"; done
 }
 
 # cut_after_write NODE:KIND:N...: waits until one of these nodes has made its Nth write of that kind, cuts
 # its power, and sets CUT to that argument. Sets it to nothing if $STATE/no-more-cuts appears first. The
 # nodes in $ALSO lose their power with it.
 cut_after_write() {
-  local events watcher event path point node kind nth folders=()
+  local events watcher event path point node kind nth
   local -A freezers=() seen=()
   for point in "$@"; do freezers[${point%%:*}]=''; done
-  for node in "${!freezers[@]}"; do
-    freezers[$node]=$(freezer_of "$node")
-    for path in "${WATCHED[@]}"; do [ ! -d "$DISKS/$node/$path" ] || folders+=("$node/$path/"); done
-  done
-  exec {events}< <(cd "$DISKS" && exec inotifywait --monitor --quiet --event close_write,moved_to,create,modify --exclude 'dpkg-new$' --format '%e %w%f' "${folders[@]}")
+  for node in "${!freezers[@]}"; do freezers[$node]=$(freezer_of "$node"); done
+  exec {events}< <(for node in "${!freezers[@]}"; do writes_of "$node" & done; wait)
   watcher=$! CUT=''
   while [[ -z $CUT && ! -e $STATE/no-more-cuts ]]; do
     read -r -t 1 -u "$events" event path || { (($? > 128)) || die "inotifywait has ended"; continue; }
     for point in "$@"; do
       node=${point%%:*} kind=${point#*:} nth=${point##*:}
       if [[ $path == "$node"/* ]] && is_write "${kind%:*}" "$node" "$event ${path#*/}" && ((++seen[$point] == nth)); then
-        freeze "${freezers[$node]}"
+        freeze "$node" "${freezers[$node]}"
         CUT=$point
         break
       fi
     done
   done
-  kill "$watcher"
+  kill_tree "$watcher"
   exec {events}<&-
   # shellcheck disable=SC2086 # one word a node
   [ -z "$CUT" ] || power_cut "${DURING:-upgrade} ${kind%:*} /${path#*/}" "$node" ${ALSO:-}

@@ -118,6 +118,7 @@ cluster_up() {
   key=$(od -An -N32 -tx1 /dev/urandom | tr -d ' \n')
   nodes_remove
   disks_prepare
+  vms_prepare
   network_start
   image_store
   say "starting $CONTROL_PLANES control planes and $WORKERS workers at $FROM"

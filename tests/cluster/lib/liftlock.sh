@@ -46,7 +46,7 @@ coordinator_start() {
 agent_start() {
   local node=$1 file role=()
   file=$(artifact AGENT_DEB 'target/debian/liftlock-agent_*_amd64.deb')
-  docker cp "$file" "$PREFIX$node:/srv/agent.deb"
+  copy_to "$node" "$file" /srv/agent.deb
   on "$node" apt-get install --yes /srv/agent.deb
   if [ -n "${SIGNED:-}" ]; then
     printf '[signing]\nkeys = ["%s"]\n' "$(cat "$STATE/signing-key.pub")" | on "$node" tee --append /etc/liftlock/agent.toml

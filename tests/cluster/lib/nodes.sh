@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # The nodes. Each node is a container with systemd, containerd, the packages of version $FROM and
-# the images of all versions.
+# the images of all versions. vms.sh makes the nodes that are no containers.
 
 # Prints the last octet of a machine's IP address. Control planes start at 11, workers at 21. A
 # node's pod subnet uses the same number.
@@ -42,8 +42,10 @@ named() { echo "$PREFIX$1"; }
 on() {
   local node=$1
   shift
-  docker exec -i "$PREFIX$node" "$@"
+  if is_vm "$node"; then vm_run "$node" "$@"; else docker exec -i "$PREFIX$node" "$@"; fi
 }
+
+copy_to() { on "$1" install /dev/stdin "$3" < "$2"; } # NODE FILE PATH
 
 # kubectl_ ARGUMENT...: runs kubectl as the cluster's administrator on the first control plane
 kubectl_() { on cp1 kubectl --kubeconfig /etc/kubernetes/admin.conf "$@"; }
@@ -85,11 +87,13 @@ outlives() { :; }
 # volume NODE FOLDER: prints the name of the Docker volume for a folder that `outlives` lists
 volume() { echo "$PREFIX$1${2//\//-}"; }
 
+node_routes() { # NODE
+  local other
+  for other in $(nodes); do [ "$other" = "$1" ] || printf ' %s=%s' "$(node_pods "$other")" "$(node_address "$other")"; done
+}
+
 node_start() {
-  local node=$1 other routes="" folder version volumes=()
-  for other in $(nodes); do
-    [ "$other" = "$node" ] || routes+=" $(node_pods "$other")=$(node_address "$other")"
-  done
+  local node=$1 folder version volumes=()
   for folder in $(outlives "$node"); do
     docker volume create --label "$LABEL" "$(volume "$node" "$folder")"
     volumes+=(--volume "$(volume "$node" "$folder"):$folder")
@@ -100,7 +104,7 @@ node_start() {
   fi
   for version in $(versions); do volumes+=(--volume "$(image_archive "$version"):/srv/images/$version.tar:ro"); done
   # shellcheck disable=SC2046 # one word a version
-  machine "$node" --env "NODE_ROUTES=$routes" --env "NODE_SANDBOX=$(sandbox_image "$FROM")" "${volumes[@]}" --volume "$(repository $(versions)):/srv/packages:ro"
+  machine "$node" --env "NODE_ROUTES=$(node_routes "$node")" --env "NODE_SANDBOX=$(sandbox_image "$FROM")" "${volumes[@]}" --volume "$(repository $(versions)):/srv/packages:ro"
   within 60 "containerd on $node" on "$node" ctr version
 }
 
@@ -121,17 +125,21 @@ sandbox_image() { "$(programs "$1")/kubeadm" config images list --kubernetes-ver
 node_etcds_tools() {
   local tool
   [ -n "$RELEASES" ] || return 0
-  for tool in etcdctl etcdutl; do docker cp --quiet "$(etcd_programs "$(etcd_of "$TO")")/$tool" "$PREFIX$1:/usr/bin/$tool"; done
+  for tool in etcdctl etcdutl; do copy_to "$1" "$(etcd_programs "$(etcd_of "$TO")")/$tool" "/usr/bin/$tool"; done
 }
 
 # node_prepare NODE: starts the node and installs everything that kubeadm needs
 node_prepare() {
+  if is_vm "$1"; then vm_make "$1"; else container_make "$1"; fi
+  before_kubeadm "$1"
+}
+
+container_make() { # NODE
   node_start "$1"
   [ -z "$(disk_of "$1")" ] || own_boot_id "$1"
   node_etcds_tools "$1"
   node_install "$1" "$FROM"
   image_store_install "$1"
-  before_kubeadm "$1"
 }
 
 # before_kubeadm NODE: changes the node before kubeadm runs. Scenarios may replace this function.

@@ -46,6 +46,8 @@ stage() {
   wait "$cutter"
   within 60 "the coordinator" liftlock status
   status_is '.phase == $phase' --arg phase "$2" || die "$(liftlock status)"
+  # After a cut, Kubernetes may still be replacing pods, and the gates would refuse the next order.
+  [ "$2" = halted ] || cluster_ready
 }
 
 is_at_rest() { status_is '.phase | IN("halted", "raised", "rolled-back")' 2> /dev/null; }
