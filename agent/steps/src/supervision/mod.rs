@@ -96,10 +96,10 @@ impl Failing {
 
     /// Counts one look, and returns whether enough of them have failed.
     fn count(&mut self, has_failed: bool) -> bool {
-        let had_failed = std::mem::replace(&mut self.has_just_failed, has_failed);
+        let follows_failure = std::mem::replace(&mut self.has_just_failed, has_failed);
         if has_failed {
             self.looks = LOOKS.min(self.looks + 1);
-        } else if !had_failed {
+        } else if !follows_failure {
             self.looks = self.looks.saturating_sub(1);
         }
         self.looks == LOOKS
