@@ -33,8 +33,8 @@ pub(super) struct Access {
     server: Option<String>,
     /// Whether the certificate of `server` must be valid for the server in the kubeconfig.
     is_detour: bool,
-    /// The client, and the content of the kubeconfig from which it was made.
-    client: Mutex<Option<(Client, Vec<u8>)>>,
+    /// The client, and the servers in the kubeconfig from which it was made.
+    client: Mutex<Option<(Client, Vec<String>)>>,
     /// An operator's client, which is used instead of the kubeconfig. It renews its own credentials.
     given: Option<Client>,
     /// When the server last did not answer.
@@ -203,25 +203,22 @@ impl Access {
         }
     }
 
-    /// Returns a client, and whether it is new. It follows the kubeconfig, because kubeadm can give the
-    /// kubelet another server, and the agent must see the outages that the kubelet sees.
+    /// Returns a client, and whether it is new. It follows the kubeconfig to another server, because
+    /// kubeadm can give the kubelet one, and the agent must see the outages that the kubelet sees.
     async fn client(&self) -> Result<(Client, bool), Refusal> {
         if let Some(client) = &self.given {
             return Ok((client.clone(), true));
         }
         let mut kept = self.client.lock().await;
-        let content = std::fs::read(&self.kubeconfig).unwrap_or_default();
-        if let Some((client, _)) = kept.as_ref().filter(|(_, known)| *known == content) {
+        let kubeconfig = Kubeconfig::read_from(&self.kubeconfig);
+        let clusters = kubeconfig.iter().flat_map(|kubeconfig| &kubeconfig.clusters);
+        let servers: Vec<String> =
+            clusters.filter_map(|named| named.cluster.as_ref()?.server.clone()).collect();
+        // kubeadm empties the file before it writes the new content.
+        if let Some((client, _)) = kept.as_ref().filter(|(_, known)| servers.is_empty() || *known == servers)
+        {
             return Ok((client.clone(), false));
         }
-        match self.connect().await {
-            Ok(client) => Ok((kept.insert((client, content)).0.clone(), true)),
-            // kubeadm empties the file before it writes the new content.
-            Err(unusable) => kept.as_ref().map(|(client, _)| (client.clone(), false)).ok_or(unusable),
-        }
-    }
-
-    async fn connect(&self) -> Result<Client, Refusal> {
         let unusable = |error: &(dyn std::error::Error + 'static)| {
             Refusal::Other(format!(
                 "{} is not a usable kubeconfig. Cause: {}",
@@ -229,7 +226,7 @@ impl Access {
                 described(error)
             ))
         };
-        let kubeconfig = Kubeconfig::read_from(&self.kubeconfig).map_err(|error| unusable(&error))?;
+        let kubeconfig = kubeconfig.map_err(|error| unusable(&error))?;
         let mut config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default())
             .await
             .map_err(|error| unusable(&error))?;
@@ -241,7 +238,9 @@ impl Access {
         // This client never retries a request, because the drain must see every HTTP 429 that
         // refuses an eviction. The client also ignores the proxy in the agent's environment. That
         // proxy is meant for package repositories, not for the cluster's network.
-        client(&config).map_err(|error| unusable(&*error))
+        let client = client(&config).map_err(|error| unusable(&*error))?;
+        *kept = Some((client.clone(), servers));
+        Ok((client, true))
     }
 
     fn away_at(&self) -> MutexGuard<'_, Option<Instant>> {

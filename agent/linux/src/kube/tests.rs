@@ -329,18 +329,10 @@ async fn kubeconfig_is_reloaded_once_after_an_unauthorized_response() {
     let unauthorized = || refusal(401, "");
     let node = || replay(recorded!("api/cordon-self"));
     let server = Server::start([node(), unauthorized(), node(), unauthorized(), unauthorized()]).await;
-    // The kubelet's kubeconfig names another file, and stays the same when the credentials change.
-    let [file, token] =
-        ["kubelet.conf", "token"].map(|name| server.folder.at(&format!("etc/kubernetes/{name}")));
-    let named = std::fs::read_to_string(&file)
-        .unwrap()
-        .replace(r#""token":"first""#, &format!(r#""tokenFile":"{token}""#));
-    std::fs::write(&file, named).unwrap();
     let kube = server.kube();
-    for content in ["first", "second"] {
-        std::fs::write(&token, content).unwrap();
-        kube.node().await.unwrap();
-    }
+    kube.node().await.unwrap();
+    server.put("kubelet.conf", "second");
+    kube.node().await.unwrap();
     assert!(kube.node().await.is_err(), "the credentials that were just read are refused");
     assert_eq!(server.tokens(), ["first", "first", "second", "second", "second"]);
 }
@@ -348,14 +340,14 @@ async fn kubeconfig_is_reloaded_once_after_an_unauthorized_response() {
 #[tokio::test]
 async fn client_follows_its_kubeconfig_to_another_server() {
     let node = || replay(recorded!("api/cordon-self"));
-    let (balancer, own) = (Server::start([node(), node()]).await, Server::start([node()]).await);
-    let [file, new] = [&balancer, &own].map(|server| server.folder.at("etc/kubernetes/kubelet.conf"));
+    let (mut balancer, own) = (Server::start([node(), node()]).await, Server::start([node()]).await);
     let kube = balancer.kube();
     kube.node().await.unwrap();
-    for content in [Vec::new(), std::fs::read(new).unwrap()] {
-        std::fs::write(&file, content).unwrap();
-        kube.node().await.unwrap();
-    }
+    balancer.folder.put("etc/kubernetes/kubelet.conf", "", 0o600);
+    kube.node().await.unwrap();
+    balancer.address.clone_from(&own.address);
+    balancer.put("kubelet.conf", "first");
+    kube.node().await.unwrap();
     assert_eq!((balancer.tokens().len(), own.tokens().len()), (2, 1));
 }
 
