@@ -95,6 +95,8 @@ pub struct Cluster {
     pub etcd_members: Vec<String>,
     /// The id of etcd's leader: its position among the members, counted from 1.
     pub etcd_leader: u64,
+    /// Until this time, no kubelet starts the pod of a new Job.
+    pub jobs_start_from: Duration,
     /// The target of etcd's downgrade, and the time by which the members have converted their data.
     pub etcd_downgrade: Option<(EtcdRelease, Duration)>,
     /// The etcd image tag that is set in kubeadm-config.
@@ -123,6 +125,7 @@ impl Cluster {
             budgets: BTreeMap::new(),
             etcd_members: Vec::new(),
             etcd_leader: 1,
+            jobs_start_from: Duration::ZERO,
             etcd_downgrade: None,
             etcd_pin: Pin::default(),
             dns: Some(Replicas { wanted: 2, ready: 2 }),

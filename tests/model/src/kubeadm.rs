@@ -109,7 +109,8 @@ pub(super) fn state(world: &World, node: &str, arguments: &[&str]) -> Result<Sta
             api_servers: world.machines().filter_map(image).collect(),
             coredns: coredns.unwrap_or_default().to_owned(),
             has_kube_proxy: cluster.stored.get(&addons::config_map("kube-proxy")).is_some(),
-            completes_jobs: ["kube-controller-manager", "kube-scheduler"].iter().all(leads),
+            completes_jobs: world.now() >= cluster.jobs_start_from
+                && ["kube-controller-manager", "kube-scheduler"].iter().all(leads),
             unready: unready.map(|(name, _)| name.clone()).collect(),
         }),
     })

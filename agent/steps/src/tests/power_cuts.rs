@@ -146,19 +146,16 @@ fn node_does_not_reboot_into_a_half_installed_kernel() {
 
 #[test]
 fn kubeadm_gets_more_tries_for_its_job_only_while_kubelets_may_be_reconnecting() {
-    for (jobs_start_after_s, succeeds) in [(40, true), (600, false)] {
+    for (jobs_start_after_s, succeeds) in [(100, true), (600, false)] {
         let mut leased = alone();
         leased.carry_until(KUBEADM);
         leased.twin.world().strike("cp1", Fault::PowerFails);
         leased.restart(Meanwhile::Ended);
-        leased.twin.world().cluster.completes_jobs = false;
+        let then = leased.twin.world().now() + Duration::from_secs(jobs_start_after_s);
+        leased.twin.world().cluster.jobs_start_from = then;
         let step = leased.step(KUBEADM);
         let (cx, runner, pre) = (leased.context(&step), leased.runner(&step), ().into());
-        let reconnect = async {
-            cx.host.clock.sleep(Duration::from_secs(jobs_start_after_s)).await;
-            leased.twin.world().cluster.completes_jobs = true;
-        };
-        let ended = leased.twin.drive(meanwhile(runner.run(&cx, &pre), reconnect)).done().unwrap();
+        let ended = leased.twin.drive(runner.run(&cx, &pre)).done().unwrap();
         assert_eq!(ended.is_ok(), succeeds, "{ended:?}");
         leased.reported("waiting for the kubelets to reconnect");
     }
