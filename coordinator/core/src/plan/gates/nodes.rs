@@ -20,9 +20,17 @@ pub(in crate::plan) static NOT_READY: Gate = Gate {
     when: When::Between,
     check: GateCheck::Nodes(|_, node| {
         let is_unready = !node.excused && node.object().is_some_and(|object| !object.ready);
-        is_unready.then(|| Finding::closed(not_ready(node.name)))
+        let is_reset = node.agent().is_some_and(|agent| agent.connected && agent.not_joined);
+        is_unready.then(|| Finding::closed(if is_reset { reset(node.name) } else { not_ready(node.name) }))
     }),
 };
+
+fn reset(name: &NodeName) -> String {
+    format!(
+        "{name} is not Ready. Cause: the machine has no kubelet.conf, as after `kubeadm reset`. Hint: If it has \
+         left the cluster, run `kubectl delete node {name}`"
+    )
+}
 
 /// The message about a node that is not Ready.
 pub(in crate::plan) fn not_ready(name: &NodeName) -> String {
