@@ -474,6 +474,7 @@ impl State {
         };
         let is_stuck = |node: &NodeName| {
             is_lost(node)
+                || self.not_yet_connected().any(is_lost)
                 || matches!(
                     self.holding.reason(),
                     Some(Hold::Quorum { .. } | Hold::Skew { .. } | Hold::Silent(_))
