@@ -196,7 +196,9 @@ impl Invariants {
 
     /// The store is lost. So nothing remembers the tokens of machines that are not among the `nodes`.
     pub(super) fn loses_store(&self, nodes: &[String]) {
-        self.lock().started_leases.retain(|_, (node, _)| nodes.contains(node));
+        let mut state = self.lock();
+        state.started_leases.retain(|_, (node, _)| nodes.contains(node));
+        state.acted.retain(|node, _| nodes.contains(node));
     }
 
     /// Records the leases that a commit has added to the store, and checks their fencing tokens.

@@ -176,7 +176,8 @@ impl Life {
                 hint.ok_or_else(|| Invariant::HintsLeadOn.broken(format!("after an abort: {text}")))?;
             match self.command(&hint)? {
                 Some(refusal) if refusal.starts_with("nothing-to-do") => break,
-                Some(refusal) => refusals = refusal,
+                // After the remedy, the operator returns to the command that an earlier refusal has named.
+                Some(refusal) => refusals = format!("{refusal} {refusals}"),
                 None => self.attend()?,
             }
             tried.push(hint);
