@@ -13,7 +13,14 @@ before() {
   writer_start
 }
 
-fault() { cut_after_write cp1:key:1; }
+# The agent syncs while kubeadm runs, so a cut can come too late to damage anything. kubeadm then writes
+# the key and its certificate again. A step may be interrupted four times.
+fault() {
+  for _ in 1 2 3 4; do
+    cut_after_write cp1:key:2
+    lacks etc/kubernetes/pki/ jq '.damaged[]' "$LOGS/cuts.jsonl" || break
+  done
+}
 
 # after: the operator orders a rollback
 after() {
