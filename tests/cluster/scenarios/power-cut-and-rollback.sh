@@ -13,12 +13,14 @@ before() {
   writer_start
 }
 
+has_damaged_pki() { jq --exit-status --slurp 'any(.[].damaged[]; startswith("etc/kubernetes/pki/"))' "$LOGS/cuts.jsonl" > /dev/null; }
+
 # The agent syncs while kubeadm runs, so a cut can come too late to damage anything. kubeadm then writes
 # the key and its certificate again. A step may be interrupted four times.
 fault() {
   for _ in 1 2 3 4; do
     cut_after_write cp1:key:2
-    lacks etc/kubernetes/pki/ jq '.damaged[]' "$LOGS/cuts.jsonl" || break
+    ! has_damaged_pki || break
   done
 }
 
@@ -35,6 +37,7 @@ after() {
 
 proof() {
   check_cuts 1
+  has_damaged_pki || echo "no cut has damaged a key or a certificate"
   [ "$(undone cp1 kubeadm-upgrade-apply)" -ge 1 ] || echo "kubeadm upgrade apply was not undone"
   [ "$(leases_of cp1)" = 2 ] || echo "cp1 did not have one lease for the upgrade and one for the rollback"
 }
