@@ -34,8 +34,8 @@ pub trait ContainerRuntime: Send + Sync {
     async fn pull(&self, image: &str) -> HostResult<()>;
     /// Removes these images, and the layers of the pulls that began after `since_ms` (milliseconds
     /// since the Unix epoch) and ended with the runtime's last process. A new pull unpacks them anew.
-    /// An image that also has another tag stays.
-    async fn discard_images(&self, images: &[String], since_ms: u64) -> HostResult<()>;
+    /// An image that also has one of the tags in `kept` stays.
+    async fn discard_images(&self, images: &[String], kept: &[String], since_ms: u64) -> HostResult<()>;
     /// The containers of static pods and `DaemonSets` that have failed at their last start.
     async fn failed_starts(&self) -> HostResult<Vec<FailedStart>>;
     /// Returns the runtime's image folder and the size of each image.

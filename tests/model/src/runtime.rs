@@ -114,10 +114,10 @@ impl ContainerRuntime for NodeTwin {
         self.machine(|machine| machine.unpack_image(image))
     }
 
-    async fn discard_images(&self, images: &[String], _: u64) -> HostResult<()> {
+    async fn discard_images(&self, images: &[String], kept: &[String], _: u64) -> HostResult<()> {
         self.machine(|machine| {
             for set in [&mut machine.images, &mut machine.torn_images] {
-                set.retain(|image| !images.contains(image));
+                set.retain(|image| !images.contains(image) || kept.contains(image));
             }
         })
     }

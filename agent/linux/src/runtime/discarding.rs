@@ -13,10 +13,16 @@ use liftlock_proto::cri::v1::{RemoveImageRequest, VersionResponse};
 use super::{PULL, REQUEST, RealRuntime, spec};
 use crate::system::RealClock;
 
-pub(super) async fn discard(runtime: &RealRuntime, images: &[String], since_ms: u64) -> HostResult<()> {
+pub(super) async fn discard(
+    runtime: &RealRuntime,
+    images: &[String],
+    kept: &[String],
+    since_ms: u64,
+) -> HostResult<()> {
     for image in images {
-        // The runtime would remove every tag. With a second one, the node had these layers before.
-        if runtime.image_status(image, false).await?.image.is_some_and(|found| found.repo_tags.len() > 1) {
+        // The runtime would remove every tag of the image.
+        let found = runtime.image_status(image, false).await?.image;
+        if found.is_some_and(|found| found.repo_tags.iter().any(|tag| kept.contains(tag))) {
             continue;
         }
         let (what, request) =

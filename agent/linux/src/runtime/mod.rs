@@ -234,8 +234,8 @@ impl ContainerRuntime for RealRuntime {
         Err(failure)
     }
 
-    async fn discard_images(&self, images: &[String], since_ms: u64) -> HostResult<()> {
-        discarding::discard(self, images, since_ms).await
+    async fn discard_images(&self, images: &[String], kept: &[String], since_ms: u64) -> HostResult<()> {
+        discarding::discard(self, images, kept, since_ms).await
     }
 
     async fn failed_starts(&self) -> HostResult<Vec<FailedStart>> {

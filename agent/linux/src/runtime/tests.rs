@@ -262,10 +262,10 @@ async fn all_running_containers_are_stopped_with_their_grace_period() {
 
 #[tokio::test]
 async fn image_that_the_node_had_under_another_tag_is_not_discarded() {
-    for (name, is_removed) in [("there:1", true), ("same:2", false)] {
+    for (had, is_removed) in [("there:1", true), ("same:1", false)] {
         let (_folder, stub, runtime) = start("v1");
         // The stub does not tell its name, which the client asks for last.
-        runtime.discard_images(&[name.to_owned()], 0).await.unwrap_err();
+        runtime.discard_images(&["same:2".to_owned()], &[had.to_owned()], 0).await.unwrap_err();
         let asked = stub.asked.lock().unwrap().clone();
         assert_eq!(asked.iter().any(|path| path.ends_with("/RemoveImage")), is_removed, "{asked:?}");
     }

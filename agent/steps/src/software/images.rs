@@ -12,6 +12,9 @@ pub(crate) const CONTAINERD: &str = "/var/lib/containerd";
 #[derive(Serialize, Deserialize)]
 struct Fetching {
     images: Vec<String>,
+    /// The tags that the node had before. The fetch does not unpack their layers again.
+    #[serde(default)]
+    present: Vec<String>,
     /// Milliseconds since the Unix epoch.
     since_ms: u64,
 }
@@ -25,7 +28,7 @@ fn note(host: &Host) -> Unsynced<'_, Fetching> {
 pub(crate) async fn discard_torn(host: &Host) -> HostResult<Vec<String>> {
     let Some(left) = note(host).leftover().await? else { return Ok(Vec::new()) };
     if left.is_torn {
-        host.runtime.discard_images(&left.work.images, left.work.since_ms).await?;
+        host.runtime.discard_images(&left.work.images, &left.work.present, left.work.since_ms).await?;
     }
     sync(host).await?;
     Ok(if left.is_torn { left.work.images } else { Vec::new() })
@@ -37,7 +40,8 @@ pub(crate) async fn durably<E: From<HostError>>(
     images: &[String],
     fetch: impl Future<Output = Result<(), E>>,
 ) -> Result<(), E> {
-    note(host).begin(Fetching { images: images.to_vec(), since_ms: host.clock.unix_ms() }).await?;
+    let present = host.runtime.image_store().await?.sizes.into_keys().collect();
+    note(host).begin(Fetching { images: images.to_vec(), present, since_ms: host.clock.unix_ms() }).await?;
     let ended = fetch.await;
     ended.and(sync(host).await.map_err(E::from))
 }
