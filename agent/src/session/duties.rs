@@ -14,6 +14,7 @@ use liftlock_agent_host::disk::Disk;
 use liftlock_agent_host::idle::WorkLock;
 use liftlock_agent_host::lease::Lease;
 use liftlock_agent_host::{Around, Host};
+use liftlock_agent_node::backup::leases;
 use liftlock_agent_node::resources::Resources;
 use liftlock_proto::left_running::left_running;
 use liftlock_proto::name::{FencingToken, NodeName, PlanId};
@@ -178,19 +179,24 @@ pub(crate) struct EngineFailed(String);
 impl Duties {
     /// Opens the journals, and the file that stores the highest fencing token. Then finds the lease
     /// that an earlier agent process was working on.
-    pub(crate) fn open(mut place: AgentContext, outbox: Arc<Outbox>) -> Result<Self, StartError> {
+    pub(crate) async fn open(mut place: AgentContext, outbox: Arc<Outbox>) -> Result<Self, StartError> {
         let adviser = Arc::new(CoordinatorAdviser::new(Arc::clone(&outbox), Arc::clone(&place.host.clock)));
         place.resources.adviser = Arc::clone(&adviser) as _;
         let state_dir = place.host.layout.state_dir.clone();
         let folder = state_dir.join("journal");
         let journals = Journals::new(Arc::clone(&place.disk), folder, place.node.clone())?;
-        let fence = match Fence::open(Arc::clone(&place.disk), state_dir.join("fence")) {
+        let mut fence = match Fence::open(Arc::clone(&place.disk), state_dir.join("fence")) {
             Err(FenceError::Damaged(path)) => match journals.newest()? {
                 Some(newest) => Fence::restore(Arc::clone(&place.disk), path, newest)?,
                 None => return Err(FenceError::Damaged(path).into()),
             },
             opened => opened?,
         };
+        if fence.highest() == FencingToken::default()
+            && let Some(token) = leases::newest(&place.host, &place.node).await
+        {
+            fence.admit(token)?;
+        }
         let mut unreadable = None;
         let held = match journals.held() {
             Ok(journal) => journal.as_ref().map(Held::of),

@@ -91,7 +91,7 @@ impl Agent {
         enrolled: Enrolled,
     ) -> Result<Self, StartError> {
         let outbox = Arc::new(Outbox::default());
-        let duties = Duties::open(place.clone(), Arc::clone(&outbox))?;
+        let duties = Duties::open(place.clone(), Arc::clone(&outbox)).await?;
         let boot_id = place.host.boot_id().await.unwrap_or_default();
         let (backoff, last_failure) = (Backoff::default(), String::new());
         let contact = Arc::default();

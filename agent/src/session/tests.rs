@@ -209,6 +209,8 @@ struct Bench {
     streams: mpsc::Receiver<Stream>,
     node: Node,
     dir: tempfile::TempDir,
+    /// The paths of empty files that the node has from the start.
+    files: Vec<String>,
 }
 
 /// The state of the fake node. The fake steps read and change it.
@@ -322,6 +324,7 @@ impl Bench {
             streams,
             node: Node::default(),
             dir: tempfile::tempdir().unwrap(),
+            files: Vec::new(),
         }
     }
 
@@ -336,6 +339,9 @@ impl Bench {
     fn host(&self) -> Host {
         let version = "v1.19.7".parse().unwrap();
         let twin = Twin::new(Shape { control_planes: 1, workers: 0, version, offered: version });
+        for path in &self.files {
+            twin.world().change("cp1", |machine| machine.disk.put(path, "", 0o600)).unwrap();
+        }
         let mut host = twin.host("cp1");
         host.clock = Arc::new(RealClock);
         host.commands = Arc::new(CommandLeftRunning { node: self.node.clone(), others: host.commands });
@@ -456,6 +462,19 @@ async fn new_request_to_taint_nodes_replaces_the_queued_request() {
     assert_eq!((last.id, last.removed, last.failure.as_str()), (3, vec!["cp1".to_owned()], ""));
     drop(held);
     stream.lease_end().await;
+    agent.stop().await;
+}
+
+#[tokio::test]
+async fn agent_that_has_lost_its_state_reports_the_newest_lease_of_its_backups() {
+    let mut bench = Bench::new();
+    for (node, token) in [("cp1", 9), ("cp1", 12), ("other", 13)] {
+        let backup = format!("/etc/kubernetes/tmp/liftlock-{PLAN}-{node}-20261121T150007Z");
+        bench.files.push(format!("{backup}/written-by-lease-{token}"));
+    }
+    let agent = bench.start().await;
+    let (_stream, hello) = bench.connected().await;
+    assert_eq!(hello.highest_token, 12);
     agent.stop().await;
 }
 

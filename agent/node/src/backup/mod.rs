@@ -14,6 +14,7 @@
 //! protected.pack       the contents of small sealed files
 //! earlier/…            the earlier versions of protected files that have changed
 //! written-*.json       what the plan has written, so that a rollback takes back nothing else
+//! written-by-lease-<n> empty; names a lease that has made this backup
 //! found-<time>/…       files as they were before the agent restored them
 //! index.json           size and SHA-256 of every file, with a checksum; written last
 //! addons.json          the objects that add-ons change, on the control plane that applies them
@@ -37,6 +38,7 @@ pub mod digest;
 pub mod index;
 pub mod inventory;
 pub mod kubeadm_folders;
+pub mod leases;
 pub mod name;
 pub mod packages;
 pub mod prune;
@@ -148,9 +150,10 @@ impl Folder {
         }
     }
 
-    /// Creates the folder (0700) if it does not exist.
+    /// Creates the folder (0700) if it does not exist, and records the lease in it.
     pub async fn create(&self, cx: &Context) -> HostResult<()> {
-        cx.host.files.create_dir(&cx.permit()?, &self.path, 0o700).await
+        cx.host.files.create_dir(&cx.permit()?, &self.path, 0o700).await?;
+        leases::record(cx, self).await
     }
 
     /// The folder's name.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join;
+use liftlock_agent_node::backup::leases;
 use liftlock_model::{Fault, Machine, Meanwhile, Twin};
 use liftlock_proto::plan::Role;
 use liftlock_proto::step::Step;
@@ -264,6 +265,13 @@ fn rollback_saves_a_broken_manifest_before_it_restores_it() {
     let backup = leased.backups().remove(0);
     let saved = leased.meddle(|machine| machine.disk.below(&backup));
     assert!(saved.iter().any(|(_, file)| file.content.starts_with(b"a typing")));
+}
+
+#[test]
+fn backup_remembers_its_lease() {
+    let leased = half_upgraded(first());
+    let (host, node) = (leased.twin.host("cp1"), "cp1".parse().unwrap());
+    assert!(leased.twin.drive(leases::newest(&host, &node)).done().unwrap().is_some());
 }
 
 #[test]
