@@ -1,9 +1,9 @@
 # shellcheck shell=bash disable=SC2034
 . "$HERE/lib/over-ssh.sh"
+. "$HERE/lib/edits.sh"
 ABOUT="a cluster's life after liftlock install: kubeadm fails, the operator repairs it and adds an encryption key, and then come a retry, maintenance, an undo and a second upgrade. Every edit and every Secret stays"
 CONTROL_PLANES=3 WORKERS=2 SIGNED=yes ASKS_FIRST=yes
 ENCRYPTION=/etc/kubernetes/enc
-SCHEDULER=/etc/kubernetes/manifests/kube-scheduler.yaml
 # The operator's files in kubeadm's folder, where packages may write, and where nothing else may.
 OWN_FILES=(/etc/kubernetes/notes /etc/default/kubelet /root/.profile)
 
@@ -65,12 +65,8 @@ repaired() {
   liftlock logs "$node" --step kubeadm-upgrade-apply > "$LOGS/halt.txt"
   all_is_kept
   kubectl_ delete {validatingadmissionpolicybinding,validatingadmissionpolicy}/no-jobs
-  for node in $(nodes); do on "$node" tee --append /var/lib/kubelet/config.yaml <<< 'maxPods: 99'; done
-  for node in $(control_planes); do
-    # sed's temporary file must not be in the folder that the kubelet watches.
-    on "$node" sh -c 'sed "/- kube-scheduler$/a\    - --kube-api-burst=99" "$0" > /etc/kubernetes/edited && mv /etc/kubernetes/edited "$0"' "$SCHEDULER"
-    keys_write "$node" new old
-  done
+  edit_kubeadms_files
+  for node in $(control_planes); do keys_write "$node" new old; done
   api_servers_restart
   edited_schedulers_run
 }
@@ -108,14 +104,6 @@ upgraded_again() {
 }
 
 certificate() { on cp1 openssl x509 -noout -serial -in "$CERTIFICATES/apiserver.crt"; }
-
-# It waits, because a scheduler exits if it loses its leadership while an API server restarts.
-edited_schedulers_run() {
-  local node
-  for node in $(control_planes); do
-    within 120 "the edited scheduler on $node" on "$node" pgrep --full '^kube-scheduler .*--kube-api-burst=99'
-  done
-}
 
 # api_servers_restart: an API server reads its keys only when it starts
 api_servers_restart() {
@@ -166,7 +154,6 @@ all_is_kept() {
 proof() {
   grep --quiet no-jobs "$LOGS/halt.txt" || echo "kubeadm has not failed because of the policy: see $LOGS/halt.txt"
   [ "$(secrets_on cp1)" = "installed maintained repaired retried taken-back upgraded-again" ] || echo "a Secret is missing"
-  kubectl_ get nodes -o json | holds '[.items[].status.capacity.pods] | unique == ["99"]' || echo "a kubelet does not use its edit"
-  edited_schedulers_run
+  check_edits_in_use
   all_is_kept
 }

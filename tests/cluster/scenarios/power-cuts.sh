@@ -1,5 +1,6 @@
 # shellcheck shell=bash disable=SC2034
-ABOUT="the only control plane, which also runs the coordinator, and a worker lose power and unwritten data again and again: in the preparation, an upgrade, its rollback, a second upgrade, maintenance and an undo. LIFTLOCK_CLUSTER_SEED chooses the points and the file systems"
+. "$HERE/lib/edits.sh"
+ABOUT="the only control plane, which also runs the coordinator, and a worker lose power and unwritten data again and again: in the preparation, an upgrade, its rollback, a second upgrade, maintenance and an undo. The operator's edits stay. LIFTLOCK_CLUSTER_SEED chooses the points and the file systems"
 COORDINATOR_ON=cp1 REGISTRY=yes UNDONE=yes
 # Some requests go through the node that is off.
 APP_MAY_FAIL=yes
@@ -21,6 +22,8 @@ begun() {
   unmanaged_pod cp1
   stage upgrade halted 'apply --accept drain-will-halt' {cp1,w1}:{download:3,image:4} cp1:{backup:1,kubeadm:1,key:6,manifest:2,kubeconfig:2,kubelet-config:1}
   node_is cp1 '.step == "drain"' || die "the upgrade has halted before the drain"
+  edit_kubeadms_files
+  edited_schedulers_run
   stage rollback rolled-back rollback cp1:{key:4,manifest:3,kubeadm:1}
   kubectl_ delete pod debug --now
   stage upgrade-again raised apply cp1:{dpkg:9,key:6,kubelet:1} w1:{backup:1,dpkg:9,kubeadm:1,kubelet-config:1,kubelet:1}
@@ -68,6 +71,7 @@ cut_at_each() { # POINT...
 proof() {
   local node
   check_cuts 25
+  check_edits_in_use
   for node in $(nodes); do
     [ "$(on "$node" dpkg-query --show motd | cut -f2)" = 2 ] || echo "$node lacks its update"
     on "$node" dpkg --verify kubeadm kubelet kubectl
