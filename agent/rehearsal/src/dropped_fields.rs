@@ -31,7 +31,9 @@ impl Earlier {
     /// The outermost fields of today's object that the earlier server lacks. Empty if the object has
     /// changed since the copy was made.
     pub(crate) fn dropped_from(&self, today: &Value) -> Vec<String> {
-        self.by_edition.get(&edition(today)).map(|earlier| beyond(earlier, today)).unwrap_or_default()
+        let Some(earlier) = self.by_edition.get(&edition(today)) else { return Vec::new() };
+        // A pod's generation stays when the scheduler binds it, and every version knows this field.
+        beyond(earlier, today).into_iter().filter(|field| field != "spec.nodeName").collect()
     }
 }
 
@@ -77,7 +79,7 @@ fn beyond(shape: &Shape, object: &Value) -> Vec<String> {
     fields
 }
 
-/// Equal for two views of an object unless more than its status has changed between them.
+/// Equal for two views of an object unless more than its status or its node has changed.
 fn edition(object: &Value) -> String {
     let metadata = &object["metadata"];
     format!("{}{}", metadata["uid"], metadata.get("generation").unwrap_or(&metadata["resourceVersion"]))
@@ -124,6 +126,14 @@ mod tests {
         let found = samples.iter().map(|sample| (sample.names.join(" "), sample.dropped_in(&created)));
         let expected = [("b".to_owned(), vec![]), ("a c".to_owned(), vec!["spec.context.policy".to_owned()])];
         assert_eq!(found.collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn pod_that_was_scheduled_after_the_copy_keeps_its_node() {
+        let pod = |spec: Value| json!({"metadata": {"uid": "a", "generation": 1}, "spec": spec});
+        let mut earlier = Earlier::default();
+        earlier.add(&pod(json!({})));
+        assert_eq!(earlier.dropped_from(&pod(json!({"nodeName": "w1", "new": 1}))), ["spec.new"]);
     }
 
     #[test]
