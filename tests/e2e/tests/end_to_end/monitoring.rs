@@ -55,7 +55,8 @@ async fn all_metrics(webhook: &Webhook) -> [String; 2] {
     apply(&fleet, policy()).await;
     raised(&fleet, TO).await;
     fleet.kill_agent("w2").unwrap();
-    see("the disconnection of w2", || get(&coordinator, "/metrics").contains("node=\"w2\"")).await;
+    let disconnected = "liftlock_agent_disconnected_seconds{node=\"w2\"}";
+    see("the disconnection of w2", || get(&coordinator, "/metrics").contains(disconnected)).await;
     let address = fleet.cluster.machine("cp1").unwrap().facts.address;
     [get(&coordinator, "/metrics"), get(&format!("{address}:{METRICS_PORT}"), "/metrics")]
 }
