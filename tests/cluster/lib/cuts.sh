@@ -36,8 +36,7 @@ kill_tree() { # PID
 }
 
 # cut_after_write NODE:KIND:N...: waits until one of these nodes has made its Nth write of that kind, cuts
-# its power, and sets CUT to that argument. Sets it to nothing if $STATE/no-more-cuts appears first. The
-# nodes in $ALSO lose their power with it.
+# its power, and sets CUT to that argument. Sets it to nothing if $STATE/no-more-cuts appears first.
 cut_after_write() {
   local events watcher event path point node kind nth
   local -A freezers=() seen=()
@@ -58,8 +57,27 @@ cut_after_write() {
   done
   kill_tree "$watcher"
   exec {events}<&-
-  # shellcheck disable=SC2086 # one word a node
-  [ -z "$CUT" ] || power_cut "${DURING:-upgrade} ${kind%:*} /${path#*/}" "$node" ${ALSO:-}
+  [ -z "$CUT" ] || power_cut "${DURING:-upgrade} ${kind%:*} /${path#*/}" "$node"
+}
+
+# cut_inside_write NODE FILE [NODE...]: cuts the power of these nodes after the running kubeadm on the
+# first has written the file, and before the agent can sync it. That node needs ext4: XFS writes a truncated
+# file out as soon as any reader closes it, and only ext4 has an option against that.
+cut_inside_write() {
+  local pid tracer
+  pid=$(kubeadm_upgrade_pid "$1") || die "kubeadm upgrade does not run on $1"
+  mount -o remount,noauto_da_alloc "$DISKS/$1"
+  : > "$LOGS/strace.txt"
+  strace --follow-forks --attach "$pid" --output "$LOGS/strace.txt" --string-limit 0 --trace-path "$2" \
+    --trace write --inject write:delay_exit=300s &
+  tracer=$!
+  within 300 "kubeadm's write of $2 on $1" grep DELAYED "$LOGS/strace.txt"
+  freeze "$1" "$(freezer_of "$1")"
+  # Otherwise strace would sit out the delay, and the killed kubeadm could not exit.
+  kill -KILL "$tracer"
+  wait "$tracer" || true
+  power_cut "upgrade inside $2" "$1" "${@:3}"
+  jq --exit-status --slurp --arg file "${2#/}" 'any(.[].damaged[]; . == $file)' "$LOGS/cuts.jsonl" || die "the cut has not damaged $2"
 }
 
 # writer_start: creates a ConfigMap every second, and logs the time and name of each that the API confirms

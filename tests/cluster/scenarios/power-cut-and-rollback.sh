@@ -6,27 +6,20 @@ ACCEPT=(drain-will-halt)
 # Some requests go through the node that is off.
 APP_MAY_FAIL=yes
 
-disk_of() { [ "$1" != cp1 ] || echo xfs; }
+disk_of() { [ "$1" != cp1 ] || echo ext4; }
 
 before() {
   unmanaged_pod cp1
   writer_start
 }
 
-has_damaged_pki() { jq --exit-status --slurp 'any(.[].damaged[]; startswith("etc/kubernetes/pki/"))' "$LOGS/cuts.jsonl" > /dev/null; }
-
-# The agent syncs while kubeadm runs, so a cut can come too late to damage anything. kubeadm then writes
-# the key and its certificate again. A step may be interrupted four times.
 fault() {
-  for _ in 1 2 3 4; do
-    cut_after_write cp1:key:2
-    ! has_damaged_pki || break
-  done
+  kubeadm_upgrades cp1 kubeadm-upgrade-apply
+  cut_inside_write cp1 "$CERTIFICATES/apiserver.key"
 }
 
 # after: the operator orders a rollback
 after() {
-  touch "$STATE/no-more-cuts"
   node_is cp1 '.phase == "failed" and .step == "drain"' || die "cp1 has not come as far as its drain"
   liftlock rollback --node "${PREFIX}cp1"
   liftlock status --watch || true
@@ -37,7 +30,6 @@ after() {
 
 proof() {
   check_cuts 1
-  has_damaged_pki || echo "no cut has damaged a key or a certificate"
   [ "$(undone cp1 kubeadm-upgrade-apply)" -ge 1 ] || echo "kubeadm upgrade apply was not undone"
   [ "$(leases_of cp1)" = 2 ] || echo "cp1 did not have one lease for the upgrade and one for the rollback"
 }

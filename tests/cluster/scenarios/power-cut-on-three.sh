@@ -4,11 +4,14 @@ CONTROL_PLANES=3
 # Some requests go through the nodes that are off.
 APP_MAY_FAIL=yes
 
-disk_of() { case $1 in cp2) echo xfs ;; cp*) echo ext4 ;; esac; }
+disk_of() { case $1 in cp2) echo ext4 ;; cp*) echo xfs ;; esac; }
 
 before() { writer_start; }
-fault() { ALSO='cp1 cp3' cut_after_write cp2:key:1; }
-after() { touch "$STATE/no-more-cuts"; }
+
+fault() {
+  kubeadm_upgrades cp2 kubeadm-upgrade-node
+  cut_inside_write cp2 "$CERTIFICATES/apiserver.key" cp1 cp3
+}
 
 proof() {
   check_cuts 3
