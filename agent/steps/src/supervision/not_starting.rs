@@ -43,7 +43,8 @@ pub(crate) async fn find(cx: &Context) -> Option<String> {
     };
     failed.extend(without_container(cx).await);
     failed.first()?;
-    let basic = ["etcd", "kube-apiserver"].map(|component| format!("kube-system/{}", name_of(cx, component)));
+    // Steps wait for these pods, so an old failure of theirs counts too.
+    let basic = static_pods::ALL.map(|component| format!("kube-system/{}", name_of(cx, component)));
     let known = known(cx).await;
     failed.retain(|one| {
         basic.contains(&one.pod) || known.as_ref().is_some_and(|known| !known.contains(&one.pod))

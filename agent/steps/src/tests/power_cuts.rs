@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use liftlock_model::{Fault, Loss, Machine, Meanwhile, Twin};
+use liftlock_model::{Fault, Loss, Machine, Meanwhile, Outcome, Twin};
 use liftlock_proto::plan::Role;
 use liftlock_proto::step::Step;
 
 use super::every_step::same;
 use super::harness::{End, Leased, TO, assert_contains_all, shape};
 use crate::progress::meanwhile::meanwhile;
+use crate::supervision::not_starting;
 
 const KUBEADM: &str = "kubeadm-upgrade-apply";
 const KEY: &str = "/etc/kubernetes/pki/apiserver.key";
@@ -121,6 +122,16 @@ fn pod_that_failed_before_the_upgrade_is_not_blamed() {
         leased.carry_all();
         assert_eq!(leased.log.lines().iter().any(|line| line.contains("no sink")), reports);
     }
+}
+
+#[test]
+fn scheduler_that_failed_before_the_backup_is_quoted() {
+    let leased = alone();
+    leased.meddle(|machine| machine.backing_off.insert("kube-scheduler".to_owned(), "bad flag".to_owned()));
+    let cx = leased.context(&leased.step(KUBEADM));
+    let found = leased.twin.drive(not_starting::find(&cx));
+    let quoted = "the pod kube-system/kube-scheduler-cp1 does not start. Cause: bad flag";
+    assert_eq!(found, Outcome::Done(Some(quoted.to_owned())));
 }
 
 // Invariant: POWER-4
