@@ -168,6 +168,18 @@ pub struct Mount {
     /// The folder within the file system that is mounted here. Usually `/`, which
     /// means the whole file system.
     pub root: String,
+    /// When that folder was created. `None` if the file system does not say, and in older records.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created: Option<Moment>,
+}
+
+impl Mount {
+    /// Whether both mount the same folder at the same place. A boot can give a disk another name, such
+    /// as `/dev/nvme1n1` for `/dev/nvme0n1`. The folder's time of creation then identifies it.
+    pub fn is_same(&self, other: &Self) -> bool {
+        (&self.point, &self.kind, &self.root) == (&other.point, &other.kind, &other.root)
+            && (self.source == other.source || (self.created.is_some() && self.created == other.created))
+    }
 }
 
 /// A file, folder or other object in a tree. Sockets are left out, because they have no content and

@@ -4,7 +4,8 @@ use std::os::fd::{AsRawFd, OwnedFd};
 
 use camino::Utf8Path;
 use liftlock_agent_host::HostResult;
-use liftlock_agent_host::trees::Mount;
+use liftlock_agent_host::trees::{Moment, Mount};
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 use super::files::failed;
 
@@ -14,7 +15,14 @@ pub(super) fn of(file: &OwnedFd) -> HostResult<Option<Mount>> {
     let Some(id) = about.lines().find_map(|line| line.strip_prefix("mnt_id:")) else {
         return Ok(None);
     };
-    Ok(in_table(&read("/proc/self/mountinfo")?, id.trim()))
+    let mount = in_table(&read("/proc/self/mountinfo")?, id.trim());
+    Ok(mount.map(|mount| Mount { created: created(&mount.point.replace("\\040", " ")), ..mount }))
+}
+
+/// Linux reports zero if the file system does not record the time.
+fn created(path: &str) -> Option<Moment> {
+    let time = statx(CWD, path, AtFlags::empty(), StatxFlags::BTIME).ok()?.stx_btime;
+    (time.tv_sec > 0).then_some(Moment(time.tv_sec, time.tv_nsec))
 }
 
 #[expect(clippy::disallowed_methods, reason = "this is host::Trees")]
@@ -36,6 +44,7 @@ fn in_table(table: &str, id: &str) -> Option<Mount> {
         point: place.next()?.to_owned(),
         kind: system.next()?.to_owned(),
         source: system.next()?.to_owned(),
+        created: None,
     })
 }
 
@@ -74,7 +83,7 @@ mod tests {
             };
             let table = mounts.iter().enumerate().rev().map(line).collect::<Vec<_>>().join("\n");
             for (id, (root, point, _, kind, source)) in mounts.into_iter().enumerate() {
-                prop_assert_eq!(in_table(&table, &id.to_string()), Some(Mount { point, kind, source, root }));
+                prop_assert_eq!(in_table(&table, &id.to_string()), Some(Mount { point, kind, source, root, created: None }));
             }
         }
     }

@@ -109,8 +109,10 @@ pub fn live(before: &Tree, now: &Tree) -> Option<Difference> {
     let Some(is) = now.root.as_ref() else {
         return Some(Difference::Gone);
     };
+    let mounts = before.mount.as_ref().zip(now.mount.as_ref());
+    let is_same_mount = mounts.map_or(before.mount == now.mount, |(before, now)| before.is_same(now));
     match (&was.kind, &is.kind) {
-        _ if before.mount != now.mount => Some(Difference::Mount),
+        _ if !is_same_mount => Some(Difference::Mount),
         (Kind::Folder, Kind::Folder) => (was.stamp.inode != is.stamp.inode).then_some(Difference::Replaced),
         (Kind::Link(before), Kind::Link(now)) => (before != now).then_some(Difference::Target),
         (was, is) => (std::mem::discriminant(was) != std::mem::discriminant(is)).then_some(Difference::Type),
@@ -300,6 +302,7 @@ mod tests {
             kind: "ext4".to_owned(),
             source: source.to_owned(),
             root: "/".to_owned(),
+            created: None,
         };
         let was = Tree { mount: Some(mount("/dev/sdb")), root: Some(folder(2)), ..Tree::default() };
         let grown = Tree { root: Some(Entry { links: 40, mode: 0o711, ..folder(2) }), ..was.clone() };
@@ -310,6 +313,13 @@ mod tests {
         assert_eq!(live(&was, &replaced), Some(Difference::Replaced));
         let covered = Tree { mount: Some(mount("tmpfs")), ..was.clone() };
         assert_eq!(live(&was, &covered), Some(Difference::Mount));
+        let on = |source: &str, second: i64| Tree {
+            mount: Some(Mount { created: Some(Moment(second, 0)), ..mount(source) }),
+            ..was.clone()
+        };
+        assert_eq!(live(&on("/dev/sdb", 1), &on("/dev/sdc", 1)), None, "a boot has renamed the disk");
+        assert_eq!(live(&on("/dev/sdb", 1), &on("/dev/sdc", 2)), Some(Difference::Mount));
+        assert_eq!(live(&was, &on("/dev/sdb", 1)), None, "an older record has no time");
         let linked = Entry { kind: Kind::Link("/data/etcd".into()), ..folder(2) };
         assert_eq!(live(&was, &Tree { root: Some(linked), ..was.clone() }), Some(Difference::Type));
     }

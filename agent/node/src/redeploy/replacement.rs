@@ -219,6 +219,7 @@ mod tests {
             kind: "ext4".to_owned(),
             source: "/dev/vda".to_owned(),
             root: root.to_owned(),
+            created: None,
         };
         let store = mount("/docker/volumes/store/_data");
         assert!(is_part(&mount("/docker/volumes/store/_data/etcd"), &store));
