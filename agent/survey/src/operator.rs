@@ -93,8 +93,7 @@ impl Cluster {
         let server = shown_url(config.cluster_url.to_string().trim_end_matches('/'));
         let program = config.auth_info.exec.as_ref().and_then(|exec| exec.command.clone());
         let client = Client::try_from(config).map_err(|error| {
-            let note = program.map(|name| format!(". Note: The login program is {name}"));
-            OpenError::Kubeconfig(described(&error) + &note.unwrap_or_default())
+            OpenError::Kubeconfig(described(&error) + &program.as_deref().map(login_note).unwrap_or_default())
         })?;
         let version = match client.apiserver_version().await {
             Ok(version) => version.git_version,
@@ -175,6 +174,16 @@ fn machine(node: &Value) -> Machine {
         windows: labels["kubernetes.io/os"] == "windows",
         internal: address("InternalIP"),
         external: address("ExternalIP"),
+    }
+}
+
+/// Names the login program. Arguments that were written into its `command` may be secrets.
+fn login_note(command: &str) -> String {
+    match command.split_once(char::is_whitespace) {
+        Some((program, _)) => format!(
+            ". Note: The login program begins with {program}. Hint: If `command` has arguments, move them to `args`"
+        ),
+        None => format!(". Note: The login program is {command}"),
     }
 }
 

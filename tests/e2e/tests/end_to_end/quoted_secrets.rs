@@ -40,6 +40,11 @@ async fn check_prints_no_secret_of_a_kubeconfig() {
     };
     check(with_login("echo $KEY; exit 7")).await.must_contain(&["exit status: 7", "/bin/sh"]);
     check(with_login("echo \"status: {token: $KEY\"")).await.must_contain(&["no usable credentials"]);
+    check(with_login("").replace("/bin/sh", "/bin/sh --password=s3cret")).await.must_contain(&[
+        "does not start",
+        "/bin/sh",
+        "`args`",
+    ]);
 
     // The token has expired, so each request runs the program again, until it fails.
     let expired = json!({"status": {"token": "s3cret", "expirationTimestamp": "2020-01-01T00:00:00Z"}});
