@@ -303,7 +303,15 @@ pub(super) async fn send_order(client: &mut Client, order: Order) -> Result<Resp
 /// Asks the coordinator what `order` will do. Fails if the coordinator would refuse `order`.
 pub(super) async fn preview(client: &mut Client, order: &Order, paint: Paint) -> Result<String, CliError> {
     let answer = client.preview(PreviewRequest { order: Some(order.clone()) }).await;
-    preview_text(order, answer, paint)
+    let text = preview_text(order, answer, paint)?;
+    let Order::Retry(retry) = order else { return Ok(text) };
+    // Only the node's failure names the edits whose loss its retry accepts.
+    let rollout = RolloutView::from(client.get(GetRequest::default()).await?.into_inner());
+    let node = rollout.nodes.iter().find(|node| node.name == retry.node);
+    Ok(match node.and_then(|node| node.failure_line(paint)) {
+        Some(failure) => format!("{failure}\n\n{text}"),
+        None => text,
+    })
 }
 
 fn preview_text(

@@ -60,6 +60,9 @@ async fn retry_after_a_failed_step_skips_completed_steps() {
         "no other node is upgraded after a failure"
     );
 
+    let preview = fleet.cli(&["retry", "cp1", "--dry-run"]).await.unwrap().success().unwrap();
+    preview.stderr.must_contain(&["cp1 failed:", message, "Continues with"]);
+
     fault.disarm().unwrap();
     run(&fleet, &["retry", "cp1"]).await;
     raised(&fleet, TO).await;
