@@ -218,9 +218,10 @@ impl Preview {
         let mut text = format!("{}\n", paint.paint(Tone::Strong, &heading));
         let is_old =
             |phase| matches!(phase, NodePhase::Pending | NodePhase::Prepared | NodePhase::RolledBack);
+        let left_out = format!("Nodes that will not be {}", self.plan.policy.kind.done_as());
         for (fate, nodes) in [
             ("Nodes that finish their steps first", self.in_phase(|phase| phase == NodePhase::Leased)),
-            ("Nodes that will not be upgraded", self.in_phase(is_old)),
+            (left_out.as_str(), self.in_phase(is_old)),
             (
                 "Nodes that stay as they are",
                 self.in_phase(|phase| phase != NodePhase::Leased && !is_old(phase)),

@@ -230,8 +230,8 @@ impl Rollout {
 
 fn uncordon(names: &str) -> String {
     format!(
-        "Hint: To allow scheduling again, run `kubectl uncordon {names}`. Hint: If you use load balancers, also \
-         run `kubectl label nodes -l {EXCLUDE_FROM_LOAD_BALANCERS}=liftlock {EXCLUDE_FROM_LOAD_BALANCERS}-`"
+        "Hint: Unless the cordon is your own, run `kubectl uncordon {names}`. Hint: If you use load balancers, \
+         also run `kubectl label nodes -l {EXCLUDE_FROM_LOAD_BALANCERS}=liftlock {EXCLUDE_FROM_LOAD_BALANCERS}-`"
     )
 }
 

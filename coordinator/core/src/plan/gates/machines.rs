@@ -98,8 +98,8 @@ pub(super) static DISK_SPACE: Gate = Gate {
     check: GateCheck::Machines(|situation| {
         let finding = |(name, found): (&NodeName, &str)| {
             let message = format!(
-                "{name} does not have enough disk space. Cause: {found}. Hint: Free some space, for example \
-                 with `liftlock backups prune {name} --keep 1`"
+                "{name} does not have enough disk space. Cause: {found}. Hint: Free some space there. Hint: \
+                 If that disk holds the backups, run `liftlock backups prune {name} --keep 1`"
             );
             Finding::closed(message).on(name)
         };
