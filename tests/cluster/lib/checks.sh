@@ -35,7 +35,7 @@ check_containers() { # VERSION
     if [[ $node == cp* ]]; then
       for name in "${CONTROL_PLANE_COMPONENTS[@]}"; do
         grep -q "/$name:$1\b" <<< "$running" || wrong "$node: no container of $name:$1 runs"
-        ! grep "/$name:" <<< "$running" | grep -qv ":$1\b" || wrong "$node: another version of $name runs too"
+        ! grep "/$name:" <<< "$running" | grep -v ":$1\b" > /dev/null || wrong "$node: another version of $name runs too"
       done
       [ -n "$EXTERNAL_ETCD" ] || grep -q "/etcd:" <<< "$running" || wrong "$node: no etcd runs"
     fi

@@ -33,7 +33,7 @@ proof() {
   local node
   for node in $(nodes); do
     [ "$(sent_outside "$node")" = 0 ] || echo "$node sent $(sent_outside "$node") packets to the outside"
-    on "$node" sh -c "/var/lib/liftlock/programs/kubelet-$FROM --version" | grep -qxF "Kubernetes $FROM" ||
+    on "$node" sh -c "/var/lib/liftlock/programs/kubelet-$FROM --version" | grep -xF "Kubernetes $FROM" > /dev/null ||
       echo "the old kubelet is not kept on $node"
   done
 }

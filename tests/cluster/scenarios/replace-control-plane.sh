@@ -19,7 +19,7 @@ before() {
 proof() {
   has_no_node cp3 || echo "the Node of cp3 is still there"
   lacks "${PREFIX}cp3" etcdctl_ cp1 member list || echo "etcd still has the member of cp3"
-  etcdctl_ cp1 member list | grep -q "${PREFIX}cp4, .*" || echo "etcd has no member of cp4"
+  etcdctl_ cp1 member list | grep "${PREFIX}cp4, .*" > /dev/null || echo "etcd has no member of cp4"
   api_server_is_ready cp4 || echo "the API server of cp4 is not ready"
   # cp1 must have saved a snapshot of etcd before etcd's members changed.
   on cp1 sh -c 'ls /etc/kubernetes/tmp/liftlock-*/*.db' > /dev/null || echo "cp1 has no snapshot from before the change"
