@@ -91,7 +91,8 @@ async fn run_kubeadm(
     pre: &PreState,
     backup: &Backup,
 ) -> Result<(), StepFailure> {
-    let ended = shortcuts::taken_during(cx, pre, backup, Box::pin(run_once_jobs_start(cx, command))).await;
+    let kubeadm = shortcuts::taken_during(cx, pre, backup, Box::pin(run_once_jobs_start(cx, command)));
+    let ended = kubeadm_addons::during_kubeadm(cx, backup, Box::pin(kubeadm)).await;
     if ended.is_err() && cx.permit().is_ok() {
         failed_etcd::restore_unless_it_starts(cx, backup).await?;
         // Without an API server, the next attempt or the rollback looks at the add-ons.

@@ -3,6 +3,8 @@
 //! applies the add-ons when it upgrades the last control plane. Earlier releases of kubeadm apply
 //! them when they upgrade the first control plane.
 
+use std::time::Duration;
+
 use camino::Utf8PathBuf;
 use liftlock_agent_engine::context::Context;
 use liftlock_agent_engine::step::StepFailure;
@@ -13,7 +15,7 @@ use liftlock_agent_node::backup::digest::FileDigest;
 use liftlock_agent_node::backup::index::Entry;
 use liftlock_agent_node::backup::{Backup, Folder, workloads};
 use liftlock_agent_node::edits::merge;
-use liftlock_agent_node::kubeadm_addons::{ADDONS, COREDNS, Installed, KUBE_PROXY};
+use liftlock_agent_node::kubeadm_addons::{ADDONS, Addon, COREDNS, Installed, KUBE_PROXY};
 use liftlock_agent_node::yaml;
 use liftlock_proto::argv::{SKIP_PHASES_MIN_MINOR, without_addons, without_coredns_checks};
 use liftlock_proto::version::KubernetesVersion;
@@ -22,10 +24,14 @@ use serde_json::Value;
 use super::command::Command;
 use crate::progress::api::retry_transient;
 use crate::progress::mark::Mark;
-use crate::written::written_objects::WrittenObjects;
+use crate::progress::meanwhile::meanwhile;
+use crate::written::written_objects::{Writes, WrittenObjects};
 
 /// Where a workload names the add-on's image.
 const IMAGE: &str = "/spec/template/spec/containers/0/image";
+
+/// How often the agent reads the workloads while kubeadm runs.
+const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// Copies the Deployment or `DaemonSet` of each add-on into a backup. The step `back-up-node`
 /// copies their `ConfigMap`s separately.
@@ -93,7 +99,7 @@ pub(crate) async fn without_restored(
 /// refuses to run if the cluster's `CoreDNS` is newer than the version that this kubeadm installs.
 /// An operator's edits since the backup stay.
 pub(crate) async fn restore(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
-    let replaced = look(cx, backup, true).await?;
+    let replaced = look(cx, backup, &ADDONS, true).await?;
     for Replaced { resource, name, now, without_plan, .. } in
         replaced.iter().filter(|one| one.now != one.without_plan)
     {
@@ -105,18 +111,40 @@ pub(crate) async fn restore(cx: &Context, backup: &Backup) -> Result<(), StepFai
         }
     }
     // The record must not compare later edits with what kubeadm had written.
-    if replaced.is_empty() { Ok(()) } else { look(cx, backup, true).await.map(drop) }
+    if replaced.is_empty() { Ok(()) } else { look(cx, backup, &ADDONS, true).await.map(drop) }
 }
 
 /// Records that kubeadm may write the add-ons from now on.
 pub(crate) async fn before_kubeadm(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
-    look(cx, backup, false).await.map(drop)
+    look(cx, backup, &ADDONS, false).await.map(drop)
+}
+
+/// Waits for `kubeadm`, and records an operator's edits of the workloads meanwhile. kubeadm overwrites
+/// them at its end, which can be minutes away.
+pub(crate) async fn during_kubeadm<T>(cx: &Context, backup: &Backup, kubeadm: impl Future<Output = T>) -> T {
+    let watch = async {
+        let mut last = ADDONS.map(|_| None);
+        loop {
+            for (addon, last) in ADDONS.iter().zip(&mut last) {
+                // The API is away for a part of this time. A change is still there when it is back.
+                let Ok(now) = addon.read(&cx.host).await else { continue };
+                let now = now.map(without_generated_fields);
+                // kubeadm writes a ConfigMap just before its workload. A look in between would take that
+                // for an edit, so only a change of the workload causes one.
+                if now != *last && look(cx, backup, std::slice::from_ref(addon), false).await.is_ok() {
+                    *last = now;
+                }
+            }
+            cx.host.clock.sleep(LOOK_EVERY).await;
+        }
+    };
+    meanwhile(kubeadm, Box::pin(watch)).await
 }
 
 /// Records what kubeadm has made of the add-ons. Then repeats an operator's edits of their workloads
 /// since the backup, for which kubeadm had no patches.
 pub(crate) async fn after_kubeadm(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
-    for Replaced { resource, name, saved, now, without_plan } in look(cx, backup, true).await? {
+    for Replaced { resource, name, saved, now, without_plan } in look(cx, backup, &ADDONS, true).await? {
         let mut edited = merge::values(&saved, &without_plan, &now);
         set_version(&mut edited, &now);
         if image(&now).is_some() && edited != now {
@@ -138,27 +166,30 @@ struct Replaced {
     without_plan: Value,
 }
 
-/// Updates the record of the add-ons. Returns their objects in the order in which a rollback writes them.
-async fn look(cx: &Context, backup: &Backup, is_at_rest: bool) -> Result<Vec<Replaced>, StepFailure> {
+/// Updates the record of `addons`. Returns their objects in the order in which a rollback writes them.
+async fn look(
+    cx: &Context,
+    backup: &Backup,
+    addons: &[Addon],
+    is_at_rest: bool,
+) -> Result<Vec<Replaced>, StepFailure> {
     let (mut written, mut replaced) = (WrittenObjects::read(cx, backup).await?, Vec::new());
-    let was_at_rest = written.is_at_rest;
     // When kubeadm rolls the cluster back, it overwrites `CoreDNS`, and before 1.32 also kube-proxy. These
     // add-ons then use the earlier images again, but have lost the operator's settings.
     let written_again =
         Mark::read(cx).await?.is_some_and(|mark| Some(mark.version) == backup.index.cluster_version);
     // A change to another tool's add-on is that tool's own, unless kubeadm could not skip the add-on.
     let can_skip = backup.index.cluster_version.is_some_and(|old| old.minor >= SKIP_PHASES_MIN_MINOR);
-    for addon in ADDONS {
-        let Some(json) = backup.read(cx, &workloads::file(&addon)).await? else { continue };
+    for addon in addons {
+        let Some(json) = backup.read(cx, &workloads::file(addon)).await? else { continue };
         let before: Value = serde_json::from_slice(&json)?;
         let now = match retry_transient(cx, || addon.installed(&cx.host)).await? {
             Installed::ByOther(_) if can_skip => continue,
             _ => retry_transient(cx, || addon.read(&cx.host)).await?,
         };
         let Some(now) = now else { continue };
-        let is_replaced = written_again || image(&now) != image(&before);
-        // If kubeadm has not come as far as this add-on, any change is an operator's.
-        written.is_at_rest = was_at_rest || !is_replaced;
+        // If not, kubeadm has not come as far as this add-on, or has the same version of it as before.
+        let is_new = written_again || image(&now) != image(&before);
         // The workload comes last. After an interruption, it still shows that the restore must be repeated.
         let mut objects = Vec::new();
         let (resource, name) = addon.config_map();
@@ -170,8 +201,14 @@ async fn look(cx: &Context, backup: &Backup, is_at_rest: bool) -> Result<Vec<Rep
         objects.push((addon.workload(), before, now));
         for ((resource, name), saved, now) in objects {
             let [saved, now] = [saved, now].map(without_generated_fields);
-            let mut without_plan = written.note(&name, &saved, &now);
+            let writes = match (is_new, image(&now)) {
+                (true, _) => Writes::Anything,
+                (false, Some(_)) => Writes::AsInBackup,
+                (false, None) => Writes::Nothing,
+            };
+            let mut without_plan = written.note(&name, &saved, &now, writes);
             set_version(&mut without_plan, &saved);
+            let is_replaced = is_new || without_plan != now;
             replaced.extend(is_replaced.then_some(Replaced { resource, name, saved, now, without_plan }));
         }
     }

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use futures::future::join;
 use liftlock_agent_node::backup::leases;
-use liftlock_model::{Fault, Machine, Meanwhile, Twin};
+use liftlock_model::{Fault, Machine, Meanwhile, Shape, Twin};
 use liftlock_proto::plan::Role;
 use liftlock_proto::step::Step;
+use liftlock_proto::version::KubernetesVersion;
 use serde_json::json;
 
 use super::harness::{End, Leased, assert_contains_all, shape};
@@ -254,6 +255,60 @@ fn retry_keeps_an_edit_of_kube_proxy() {
     leased.carry_all();
     let proxy = leased.twin.world().cluster.stored.get(path).unwrap().to_string();
     assert_contains_all(&proxy, &["repaired", ":v1.31.2"]);
+}
+
+const COREDNS: &str = "/apis/apps/v1/namespaces/kube-system/deployments/coredns";
+
+/// A first control plane whose upgrade keeps the version of `CoreDNS`, and one whose upgrade changes it.
+fn with_old_and_new_coredns() -> [Leased; 2] {
+    let same = Shape { version: KubernetesVersion::new(1, 31, 0), ..shape(1, 1) };
+    [Leased::new(&Twin::new(same), "cp1", Role::FirstControlPlane), first()]
+}
+
+fn edit_coredns(leased: &Leased) {
+    let mut coredns = leased.twin.world().cluster.stored.get(COREDNS).unwrap().clone();
+    coredns["spec"]["template"]["spec"]["priorityClassName"] = json!("repaired");
+    leased.twin.world().cluster.stored.put(COREDNS, Some("kubectl"), coredns);
+}
+
+#[track_caller]
+fn assert_coredns_is_edited(leased: &Leased) {
+    let coredns = leased.twin.world().cluster.stored.get(COREDNS).unwrap().to_string();
+    assert_contains_all(&coredns, &["repaired"]);
+}
+
+#[test]
+fn retry_keeps_an_edit_of_coredns_whether_or_not_its_version_changes() {
+    for leased in with_old_and_new_coredns() {
+        let mut leased = half_upgraded(leased);
+        edit_coredns(&leased);
+        leased.carry_all();
+        assert_coredns_is_edited(&leased);
+        roll_back(&leased);
+        assert_coredns_is_edited(&leased);
+    }
+}
+
+#[test]
+fn edit_of_coredns_stays_if_it_is_made_while_kubeadm_runs() {
+    for mut leased in with_old_and_new_coredns() {
+        leased.carry_until(KUBEADM);
+        let (step, pre) = (leased.step(KUBEADM), json!(null));
+        leased.captured.insert(KUBEADM.to_owned(), pre.clone());
+        let cx = leased.context(&step);
+        let operator = async {
+            while leased.count("certificates of kube-apiserver") == 0 {
+                cx.host.clock.sleep(Duration::from_millis(100)).await;
+            }
+            assert_eq!(leased.count("set coredns"), 0);
+            edit_coredns(&leased);
+        };
+        leased.twin.drive(join(leased.runner(&step).run(&cx, &pre), operator)).done().unwrap().0.unwrap();
+        assert_eq!(leased.count("set coredns"), 1);
+        assert_coredns_is_edited(&leased);
+        roll_back(&leased);
+        assert_coredns_is_edited(&leased);
+    }
 }
 
 #[test]

@@ -31,6 +31,15 @@ struct Object {
     seen: Value,
 }
 
+/// What a step can have written to an object. Every other change is an operator's.
+#[derive(Clone, Copy)]
+pub(crate) enum Writes {
+    Nothing,
+    /// The object as it is in the backup, and so without the edits since.
+    AsInBackup,
+    Anything,
+}
+
 impl WrittenObjects {
     /// Reads the current step's record.
     pub(crate) async fn read(cx: &Context, backup: &Backup) -> HostResult<Self> {
@@ -49,16 +58,19 @@ impl WrittenObjects {
     }
 
     /// Notes how an object looks `now`, and returns how it would look without the plan. `saved` is its
-    /// copy in the backup.
-    pub(crate) fn note(&mut self, name: &ObjectName, saved: &Value, now: &Value) -> Value {
+    /// copy in the backup. `writes` counts only if the step was not at rest.
+    pub(crate) fn note(&mut self, name: &ObjectName, saved: &Value, now: &Value, writes: Writes) -> Value {
         let [saved, now] = [saved, now].map(|object| without_generated_fields(object.clone()));
         let object = self
             .objects
             .entry(name.to_string())
-            .or_insert_with(|| Object { without_plan: saved.clone(), seen: saved });
-        if self.is_at_rest {
-            object.without_plan = merge::values(&object.seen, &now, &object.without_plan);
-        }
+            .or_insert_with(|| Object { without_plan: saved.clone(), seen: saved.clone() });
+        let before_edits = match if self.is_at_rest { Writes::Nothing } else { writes } {
+            Writes::Nothing => &object.seen,
+            Writes::AsInBackup => &saved,
+            Writes::Anything => &now,
+        };
+        object.without_plan = merge::values(before_edits, &now, &object.without_plan);
         object.seen = now;
         object.without_plan.clone()
     }

@@ -24,7 +24,7 @@ use liftlock_proto::version::KubernetesVersion;
 use serde_json::Value;
 
 use crate::progress::api::{RETRY_INTERVAL, retry_transient};
-use crate::written::written_objects::WrittenObjects;
+use crate::written::written_objects::{Writes, WrittenObjects};
 
 pub(crate) struct ApplyAddons {
     pub(crate) version: KubernetesVersion,
@@ -164,8 +164,10 @@ async fn look<'a>(
     for one in &earlier.objects {
         let Some(saved) = &one.object else { continue };
         let now = retry_transient(cx, || live(cx.host.objects.as_ref(), &one.name)).await?;
-        objects
-            .push((&one.name, now.map_or_else(|| saved.clone(), |now| written.note(&one.name, saved, &now))));
+        objects.push((
+            &one.name,
+            now.map_or_else(|| saved.clone(), |now| written.note(&one.name, saved, &now, Writes::Anything)),
+        ));
     }
     written.save(cx, backup, is_at_rest).await?;
     Ok(objects)
