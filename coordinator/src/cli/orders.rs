@@ -13,7 +13,7 @@ use liftlock_proto::v1::{
     SignatureEntry,
 };
 use liftlock_view::paint::Paint;
-use liftlock_view::preview::{Preview, question};
+use liftlock_view::preview::{Preview, question, reminder};
 use liftlock_view::rollout::RolloutView;
 use tonic::{Code, Response, Status};
 
@@ -304,14 +304,11 @@ pub(super) async fn send_order(client: &mut Client, order: Order) -> Result<Resp
 pub(super) async fn preview(client: &mut Client, order: &Order, paint: Paint) -> Result<String, CliError> {
     let answer = client.preview(PreviewRequest { order: Some(order.clone()) }).await;
     let text = preview_text(order, answer, paint)?;
-    let Order::Retry(retry) = order else { return Ok(text) };
-    // Only the node's failure names the edits whose loss its retry accepts.
-    let rollout = RolloutView::from(client.get(GetRequest::default()).await?.into_inner());
-    let node = rollout.nodes.iter().find(|node| node.name == retry.node);
-    Ok(match node.and_then(|node| node.failure_line(paint)) {
-        Some(failure) => format!("{failure}\n\n{text}"),
-        None => text,
-    })
+    if !matches!(order, Order::Retry(_)) {
+        return Ok(text);
+    }
+    let now = RolloutView::from(client.get(GetRequest::default()).await?.into_inner());
+    Ok(reminder(order, &now, paint) + &text)
 }
 
 fn preview_text(

@@ -35,6 +35,15 @@ pub fn question(order: &Order) -> String {
     }
 }
 
+/// What comes before the preview of `order`: for a retry, why its node has failed in the rollout as it is
+/// `now`. Only the failure names the edits whose loss the retry accepts.
+pub fn reminder(order: &Order, now: &RolloutView, paint: Paint) -> String {
+    let Order::Retry(retry) = order else { return String::new() };
+    let failure =
+        now.nodes.iter().find(|node| node.name == retry.node).and_then(|node| node.failure_line(paint));
+    failure.map(|failure| format!("{failure}\n\n")).unwrap_or_default()
+}
+
 /// The rollout as it will be right after an operator's command, such as `liftlock resume`.
 #[derive(Debug)]
 pub struct Preview {

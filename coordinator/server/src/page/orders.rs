@@ -11,7 +11,7 @@ use liftlock_keeper::{KeeperError, Order};
 use liftlock_proto::v1::preview_request::Order as Asked;
 use liftlock_proto::v1::{self, AbortRequest, ResumeRequest, RetryRequest, RollbackRequest};
 use liftlock_view::paint::Paint;
-use liftlock_view::preview::{Preview, question};
+use liftlock_view::preview::{Preview, question, reminder};
 use liftlock_view::rollout::RolloutView;
 use maud::{Markup, html};
 use serde::Deserialize;
@@ -68,9 +68,9 @@ pub(crate) fn retry_link(node: &str) -> Markup {
     }
 }
 
-/// Returns a confirmation prompt and a description of what `order` will do. `after` is the
-/// rollout's state after the order.
-fn preview(order: &Order, after: v1::Rollout) -> Result<(String, String), KeeperError> {
+/// Returns a confirmation prompt and a description of what `order` will do. `now` and `after` are
+/// the rollout's states before and after the order.
+fn preview(order: &Order, now: &RolloutView, after: v1::Rollout) -> Result<(String, String), KeeperError> {
     let asked = match order {
         // The page reuses the CLI's confirmation prompts. Pausing needs its own prompt here,
         // because `liftlock pause` has none.
@@ -91,7 +91,8 @@ fn preview(order: &Order, after: v1::Rollout) -> Result<(String, String), Keeper
         }),
     };
     let after = Preview::try_from(after).map_err(|error| KeeperError::Invalid(error.to_string()))?;
-    Ok((question(&asked), after.text(&asked, Paint::OFF).map_err(KeeperError::Invalid)?))
+    let text = after.text(&asked, Paint::OFF).map_err(KeeperError::Invalid)?;
+    Ok((question(&asked), reminder(&asked, now, Paint::OFF) + &text))
 }
 
 /// The URL parameters of the page that asks for a confirmation.
@@ -147,7 +148,7 @@ pub(super) async fn ask(
         peer.require(site.keeper.rights_for_rollout()).map_err(KeeperError::Denied)?;
         let after = site.keeper.preview(&order)?;
         let plan = after.plan.as_ref().map(|plan| plan.id.clone()).unwrap_or_default();
-        Ok::<_, KeeperError>((plan, preview(&order, after)?))
+        Ok::<_, KeeperError>((plan, preview(&order, &site.keeper.rollout(None)?.into(), after)?))
     })
     .await?;
     let content = html! {

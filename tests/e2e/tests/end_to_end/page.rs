@@ -8,11 +8,12 @@ use liftlock_e2e::browser::chromium::{Chromium, ENTER};
 use liftlock_e2e::browser::visitor::{Visitor, hidden_fields};
 use liftlock_fleet::Fleet;
 use liftlock_proto::v1::{NodePhase, RolloutPhase};
-use liftlock_standin::fault::Point;
+use liftlock_standin::fault::{Action, Fault, Point};
 use liftlock_standin::pki::write_secret;
 
 use crate::{
-    Printed, TO, ends, fails, fails_at_the_drain_of, raised, run, small_fleet, until_node, upgrade_until,
+    Printed, TO, ends, fails, fails_at_the_drain_of, raised, run, small_fleet, tree, until_node,
+    upgrade_until,
 };
 
 /// Starts a small fleet whose coordinator serves the web page.
@@ -20,6 +21,18 @@ async fn fleet_with_page() -> Fleet {
     let mut fleet = small_fleet().await;
     fleet.reconfigure_coordinator("page-listen = \"127.0.0.1:0\"\n").await.unwrap();
     fleet
+}
+
+#[tokio::test]
+async fn web_page_repeats_a_nodes_failure_before_its_retry() {
+    let fleet = fleet_with_page().await;
+    let operator = Visitor::sign_in(&run(&fleet, &["page"]).await).await.unwrap();
+    let message = "the registry is on fire";
+    let failure = Action::Fail(message.to_owned());
+    let _fault = Fault::arm(&tree(&fleet, "cp1"), &Point::KubeadmStarted, &failure).unwrap();
+    fails(&fleet, 4, &["apply", "v1.31.2", "--yes", "--accept", "api-outage"]).await;
+    let question = operator.get("/orders/retry?node=cp1").await.unwrap().into_body();
+    question.must_contain(&["Retry cp1?", "cp1 failed:", message, "Continues with"]);
 }
 
 /// A user with the role `viewer` cannot pause the upgrade.
