@@ -8,8 +8,8 @@ use std::time::Duration;
 use camino::Utf8PathBuf;
 use liftlock_agent_engine::context::Context;
 use liftlock_agent_engine::step::StepFailure;
-use liftlock_agent_host::HostResult;
 use liftlock_agent_host::objects::{ObjectName, Resource};
+use liftlock_agent_host::{HostResult, NodeState};
 use liftlock_agent_node::addons::difference::{SERVER_SET_FIELDS, without_generated_fields};
 use liftlock_agent_node::backup::digest::FileDigest;
 use liftlock_agent_node::backup::index::Entry;
@@ -201,10 +201,13 @@ async fn look(
         objects.push((addon.workload(), before, now));
         for ((resource, name), saved, now) in objects {
             let [saved, now] = [saved, now].map(without_generated_fields);
-            let writes = match (is_new, image(&now)) {
-                (true, _) => Writes::Anything,
-                (false, Some(_)) => Writes::AsInBackup,
-                (false, None) => Writes::Nothing,
+            let writes = match image(&now) {
+                _ if is_new => Writes::Anything,
+                // Whenever kubeadm writes kube-proxy, that gets a new image.
+                Some(_) if addon.name == COREDNS.name && is_last_control_plane(cx).await? => {
+                    Writes::AsInBackup
+                }
+                _ => Writes::Nothing,
             };
             let mut without_plan = written.note(&name, &saved, &now, writes);
             set_version(&mut without_plan, &saved);
@@ -214,6 +217,16 @@ async fn look(
     }
     written.save(cx, backup, is_at_rest).await?;
     Ok(replaced)
+}
+
+/// Whether no other control plane still has this node's version of the kubelet. Until then, kubeadm leaves
+/// the add-ons alone.
+async fn is_last_control_plane(cx: &Context) -> HostResult<bool> {
+    let own = retry_transient(cx, || cx.host.kube.node()).await?;
+    let is_behind = |node: &NodeState| {
+        node.control_plane && node.name != own.name && node.kubelet_version == own.kubelet_version
+    };
+    Ok(!retry_transient(cx, || cx.host.kube.nodes()).await?.iter().any(is_behind))
 }
 
 /// Replaces an object in the cluster with its copy from the backup. Does not create an object that
