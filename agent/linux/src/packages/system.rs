@@ -65,8 +65,17 @@ impl System {
         // The result of an earlier agent process's command may be outdated, so each run has its own unit.
         self.0.commands.until_idle(lines).await?;
         let unit = format!("liftlock-{}-system-{what}-{}", permit.token(), RealClock.unix_ms());
-        let bounds = Bounds { limits: LIMITS, ..self.0.bounds().await? };
-        self.judged(self.0.commands.run(permit, &unit, argv, &bounds, lines).await, lines).await
+        self.judged(self.0.commands.run(permit, &unit, argv, &self.bounds().await?, lines).await, lines).await
+    }
+
+    async fn bounds(&self) -> HostResult<Bounds> {
+        let mut bounds = Bounds { limits: LIMITS, ..self.0.bounds().await? };
+        // The packages `filesystem` and `rootfiles` own paths in /root, and rpm refuses a whole transaction
+        // for one file on a read-only mount. The seal still shows what has changed there.
+        if self.rpm().await?.is_some() {
+            bounds.read_only.retain(|path| *path != self.0.layout.at("/root"));
+        }
+        Ok(bounds)
     }
 
     async fn judged(&self, ended: HostResult<()>, lines: &dyn Lines) -> HostResult<()> {
@@ -227,5 +236,23 @@ impl SystemPackages for System {
             }
             answer => answer.map(|_| false),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{NodeFolder, commands};
+
+    #[tokio::test]
+    async fn only_rpm_may_write_the_home_of_root() {
+        let node = NodeFolder::new();
+        let machine =
+            Machine::new(node.layout.clone(), node.files.clone(), commands(|_, _| Ok(String::new())));
+        let system = System(Arc::new(machine));
+        let is_shut = async |path| system.bounds().await.unwrap().read_only.contains(&node.layout.at(path));
+        assert!(!is_shut("/root").await && is_shut("/etc/machine-id").await);
+        node.put("/etc/apt/sources.list", "", 0o644);
+        assert!(is_shut("/root").await);
     }
 }

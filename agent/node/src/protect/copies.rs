@@ -114,10 +114,11 @@ async fn require_space(cx: &Context, folder: &Folder, manifest: &Manifest) -> Re
     }
     let mebibytes = |bytes: u64| bytes.div_ceil(1 << 20);
     Err(StepFailure::Refused(format!(
-        "the copies of the protected files need {} MiB in {}, but only {} MiB are free. Hint: Free some \
+        "the copies of the protected files need {} MiB in {}, with a margin of {} MiB, but only {} MiB are free. Hint: Free some \
          space, then run `liftlock retry {}`",
         mebibytes(need),
         folder.path(),
+        mebibytes(MARGIN),
         mebibytes(free),
         cx.node
     )))
