@@ -24,6 +24,14 @@ pub const JOB_TIMEOUT_S: u32 = 3600;
 /// How long a pod of a workload that was already unhealthy counts as starting, in seconds.
 const STARTUP_S: u32 = 120;
 
+/// How long a drain expects a webhook to answer again, in seconds. Its pod must start, and a controller
+/// that has failed for some time waits about as long again before its next attempt. The wait never
+/// takes more than half of the drain's time limit.
+const WEBHOOK_S: u32 = 2 * STARTUP_S;
+
+/// The API server's words if a webhook gives no answer, as opposed to one that denies a request.
+const NO_WEBHOOK: &str = "failed calling webhook";
+
 /// One of this many pods of a workload may be missing at a time, and always at least one. A
 /// Deployment's rolling update has the same default.
 const ONE_OF: u32 = 4;
@@ -61,7 +69,8 @@ impl Drain<'_> {
         let before: BTreeMap<WorkloadName, WorkloadHealth> =
             asked.displaced.iter().map(|one| (one.workload.clone().into(), one.clone().into())).collect();
         for replicas in &described.workloads {
-            let workload = Workload { name: replicas.workload.clone().into(), replicas };
+            let awaits_webhooks = asked.drain_s < WEBHOOK_S.min(self.policy.drain_timeout_seconds / 2);
+            let workload = Workload { name: replicas.workload.clone().into(), replicas, awaits_webhooks };
             match asked.phase() {
                 DrainPhase::Before => advice.displaced.extend(self.displaced(&workload).map(Into::into)),
                 DrainPhase::Evicting if workload.name.is_daemon_set() => {}
@@ -213,7 +222,8 @@ impl Drain<'_> {
         let had = before.ready.max(at_first.map_or(0, |first| first.ready));
         let due = had.min(workload.replicas.wanted.unwrap_or(live));
         let due = due.saturating_sub(count(self.released_by_others(workload).iter()));
-        let cause = workload.hindrance().map(|why| format!(" ({why})")).unwrap_or_default();
+        let refused = Some(workload.replicas.cannot_create.as_str()).filter(|why| !why.is_empty());
+        let cause = workload.hindrance().or(refused).map(|why| format!(" ({why})")).unwrap_or_default();
         (ready < due).then(|| format!("{name} has {ready} of {}{cause}", counted(due, "ready pod")))
     }
 }
@@ -221,6 +231,8 @@ impl Drain<'_> {
 struct Workload<'a> {
     name: WorkloadName,
     replicas: &'a WorkloadReplicas,
+    /// Whether a webhook that does not answer is expected back, because the drain may be moving its pod.
+    awaits_webhooks: bool,
 }
 
 impl Workload<'_> {
@@ -238,9 +250,10 @@ impl Workload<'_> {
         self.replicas.wanted.unwrap_or_else(|| count(self.replicas.pods.iter()))
     }
 
-    /// Why new pods cannot start now.
+    /// Why new pods cannot start, unless that will pass by itself.
     fn hindrance(&self) -> Option<&str> {
-        let refused = Some(self.replicas.cannot_create.as_str()).filter(|why| !why.is_empty());
+        let passes = |why: &str| why.is_empty() || (self.awaits_webhooks && why.contains(NO_WEBHOOK));
+        let refused = Some(self.replicas.cannot_create.as_str()).filter(|why| !passes(why));
         refused.or((self.count(ReplicaState::Unschedulable) > 0).then_some("no node can take a new pod"))
     }
 }

@@ -105,6 +105,22 @@ fn drain_warns_and_continues_if_no_replacement_can_start() {
 }
 
 #[test]
+fn drain_waits_for_a_webhook_that_it_may_have_moved() {
+    let cannot_create =
+        r#"Internal error occurred: failed calling webhook "a.example": no endpoints"#.to_owned();
+    let hindered = WorkloadReplicas { cannot_create, ..cart(2, &[("w1", Ready)]) };
+    assert_eq!(spared(&hindered), ["0"]);
+    let late = AskForAdvice { phase: DrainPhase::Evicting.into(), drain_s: WEBHOOK_S, ..Default::default() };
+    let Advice { spared, warnings, .. } = Cluster::default().ask("w1", &late, &hindered);
+    assert!(spared.is_empty() && warnings[0].contains("a.example"), "the webhook may need this node");
+    let displaced =
+        Cluster::default().ask("w1", &AskForAdvice::default(), &cart(2, &[("w1", Ready); 2])).displaced;
+    let upgraded = AskForAdvice { phase: DrainPhase::Upgraded.into(), displaced, ..Default::default() };
+    let missing = Cluster::default().ask("w1", &upgraded, &hindered).unrecovered.remove(0);
+    assert!(!missing.hindered && missing.why.contains("a.example"), "the node is not done without the pod");
+}
+
+#[test]
 fn pod_that_was_broken_before_the_rollout_delays_nothing() {
     let aged = |age_s| {
         let mut replicas = cart(2, &[("w1", Ready), ("w2", Starting)]);
