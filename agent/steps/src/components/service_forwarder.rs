@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use liftlock_agent_engine::context::{Context, TimeSpent};
-use liftlock_agent_host::{HostResult, RunningContainer};
+use liftlock_agent_host::{Around, HostResult, RunningContainer};
 use liftlock_agent_node::kubeadm_addons::KUBE_PROXY;
 
 use super::static_pods::name_of;
@@ -24,6 +24,9 @@ use crate::progress::api::retry_transient;
 /// answers that the watch has expired. The second attempt lists all objects again.
 const RECONNECTS_WITHIN: Duration = Duration::from_secs(2 * 60 + 15);
 
+/// With this many control planes, etcd keeps its quorum while one restarts.
+const WITHOUT_OUTAGE: usize = 3;
+
 /// The static pods that must be running before the API server can answer. Both pods restart after
 /// an upgrade of the kubelet, and etcd may start later than the API server.
 const API: [&str; 2] = ["etcd", "kube-apiserver"];
@@ -32,7 +35,7 @@ const API: [&str; 2] = ["etcd", "kube-apiserver"];
 /// time to reconnect: it waits until this node's API server has run for [`RECONNECTS_WITHIN`].
 ///
 /// The function returns at once if the node is a worker, if the cluster has kubeadm's kube-proxy,
-/// or if the cluster has only one node.
+/// if the cluster has only one node, or if the API has stayed available.
 pub(crate) async fn wait_until_reconnected(cx: &Context) -> HostResult<()> {
     loop {
         let left = time_left(cx).await?;
@@ -44,7 +47,7 @@ pub(crate) async fn wait_until_reconnected(cx: &Context) -> HostResult<()> {
              server. Note: Without this wait, Services could send traffic to evicted pods",
             left.as_millis().div_ceil(1000)
         );
-        cx.reporter.line(cx.step, &line);
+        cx.reporter.waiting(cx.step, &line);
         cx.timed(TimeSpent::Wait, cx.host.clock.sleep(left)).await;
     }
 }
@@ -59,11 +62,15 @@ pub(crate) async fn has_reconnected(cx: &Context) -> HostResult<bool> {
 /// the agent does not reset the wait.
 async fn time_left(cx: &Context) -> HostResult<Duration> {
     let left = until_all_have_reconnected(cx).await?;
-    // In a single-node cluster, skip the wait: the evicted pods have no other node to run on.
-    let is_needed = !left.is_zero()
-        && retry_transient(cx, || KUBE_PROXY.read(&cx.host)).await?.is_none()
-        && retry_transient(cx, || cx.host.kube.nodes()).await?.len() > 1;
-    Ok(if is_needed { left } else { Duration::ZERO })
+    if left.is_zero() || retry_transient(cx, || KUBE_PROXY.read(&cx.host)).await?.is_some() {
+        return Ok(Duration::ZERO);
+    }
+    let nodes = retry_transient(cx, || cx.host.kube.nodes()).await?;
+    // A client that finds another server at its first attempt does not back off.
+    let had_no_outage = nodes.iter().filter(|node| node.control_plane).count() >= WITHOUT_OUTAGE
+        && cx.host.has_detour(Around::ApiServer).await;
+    // In a single-node cluster, the evicted pods have no other node to run on.
+    Ok(if had_no_outage || nodes.len() == 1 { Duration::ZERO } else { left })
 }
 
 /// How much longer the clients of this node's API server may need to notice its last start.

@@ -143,6 +143,16 @@ fn evictions_are_delayed_after_an_api_server_restart_if_the_cluster_has_no_kube_
     }
 }
 
+#[test]
+fn cluster_without_kube_proxy_does_not_wait_if_other_api_servers_have_taken_the_clients() {
+    let twin = Twin::new(shape(3, 1));
+    assert!(twin.world().cluster.stored.remove("/apis/apps/v1/namespaces/kube-system/daemonsets/kube-proxy"));
+    let mut leased = Leased::new(&twin, "cp1", Role::FirstControlPlane);
+    leased.carry_all();
+    leased.reported("passing this node's API clients");
+    assert!(!leased.log.lines().concat().contains("kube-proxy replacement"));
+}
+
 /// The test also covers a single-node cluster without kube-proxy. There, a restart of the API
 /// server must not delay evictions either.
 #[test]
