@@ -183,6 +183,7 @@ fn pod_group(group: v1::PodGroup, names: &[Option<NodeName>]) -> PodGroup {
         tolerates: group.tolerates.into_iter().collect(),
         budgets: group.budgets.into_iter().filter_map(|number| usize::try_from(number).ok()).collect(),
         apart: group.apart,
+        host_network: group.host_network,
         bound_otherwise: group.bound_otherwise,
     }
 }

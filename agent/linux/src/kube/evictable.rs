@@ -61,6 +61,7 @@ pub(super) struct PodObject {
 #[serde(rename_all = "camelCase", default)]
 struct PodSpec {
     node_name: String,
+    host_network: bool,
     node_selector: BTreeMap<String, String>,
     tolerations: Vec<Toleration>,
     affinity: Affinity,
@@ -241,6 +242,7 @@ struct PodGroupKey {
     asked: CpuAndMemory,
     empty_dir: bool,
     safe_to_evict: bool,
+    host_network: bool,
     node_labels: Vec<String>,
     tolerates: Vec<u32>,
     budgets: Vec<u32>,
@@ -392,6 +394,7 @@ impl DrainForecastInput {
             asked,
             empty_dir: spec.volumes.iter().any(Volume::is_empty_dir),
             safe_to_evict,
+            host_network: spec.host_network,
             node_labels: spec
                 .node_selector
                 .iter()
@@ -470,8 +473,9 @@ impl DrainForecastInput {
                 self.pods.range(&first..).take_while(|(pods, _)| is_instance(pods)).flat_map(|(_, on)| on);
             return budget.name == format!("{cluster}-primary") && instances.count() > 1;
         }
-        // While Ceph recovers, Rook has such a budget for each of the other failure domains.
-        budget.name.starts_with("rook-ceph-osd-")
+        // Once one OSD is down, Rook replaces its budget by one for each of the other failure domains.
+        budget.name == "rook-ceph-osd"
+            || budget.name.starts_with("rook-ceph-osd-")
             || selector.required("longhorn.io/component") == Some("instance-manager")
     }
 
@@ -532,6 +536,7 @@ impl PodGroupKey {
             memory_bytes,
             empty_dir: self.empty_dir,
             safe_to_evict: self.safe_to_evict,
+            host_network: self.host_network,
             node_labels: self.node_labels,
             tolerates: self.tolerates,
             budgets: self.budgets,
@@ -539,5 +544,25 @@ impl PodGroupKey {
             bound_otherwise: self.bound_otherwise,
             ..v1::PodGroup::default()
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_rooks_budgets_for_osds_are_lifted() {
+        let mut input = DrainForecastInput::default();
+        for name in ["rook-ceph-osd", "rook-ceph-osd-host-w1", "rook-ceph-mon-pdb"] {
+            let spec = json!({"maxUnavailable": 1, "selector": {"matchLabels": {"app": name}}});
+            let budget = json!({"metadata": {"name": name, "namespace": "rook-ceph"}, "spec": spec});
+            input.add_budget(serde_json::from_value(budget).unwrap(), true);
+        }
+        let lifted: Vec<bool> =
+            input.description().budgets.iter().map(|budget| budget.lifted_on_cordon).collect();
+        assert_eq!(lifted, [true, true, false]);
     }
 }

@@ -137,6 +137,8 @@ pub struct PodGroup {
     pub empty_dir: bool,
     /// Whether annotations allow the eviction even without a controller, or with an `emptyDir`.
     pub safe_to_evict: bool,
+    /// Whether the pods have the addresses of their nodes.
+    pub host_network: bool,
     /// Whether the workload's only pod can stay until its replacement is ready.
     pub new_pod_first: NewPodFirst,
     /// The labels that a node must have to run these pods, such as `disk=ssd`.
@@ -228,6 +230,8 @@ pub enum Cause {
     OneReplica,
     /// Like [`Self::OneReplica`], but the workload could get its new pod first.
     OldPodFirst,
+    /// The only pod gets its new pod first, but clients may know it by the address of its node.
+    AddressChanges,
     /// All ready pods of the workload are on the drained node and are evicted together.
     AllOnOneNode,
     /// The workload is a Job. An evicted pod of a Job loses its progress, even if the Job has pods

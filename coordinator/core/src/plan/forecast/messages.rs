@@ -84,6 +84,12 @@ impl Display for Finding {
                  {node} is drained. Hint: If two pods may run for a moment, use --new-pod-first, or annotate the \
                  Deployment with {NEW_POD_FIRST}=true"
             ),
+            FindingKind::Downtime(Cause::AddressChanges) => write!(
+                f,
+                "{workload} gets another address when {node} is drained, because its only pod uses the network \
+                 of its node. Note: It is down for clients that connect to {node}. Hint: Point them to a Service \
+                 or a load balancer"
+            ),
             FindingKind::Downtime(Cause::AllOnOneNode) => write!(
                 f,
                 "{workload} will be down when {node} is drained. Cause: all its ready pods ({pods}) will be \

@@ -179,7 +179,7 @@ impl<'a> Simulation<'a> {
         }
         let (in_turn, at_first) = (!is_old && !policy.plain_drain, self.ready_before(&left));
         if in_turn {
-            left.retain(|&id| !self.move_new_pod_first(id, policy));
+            left.retain(|&id| !self.move_new_pod_first(&mut met, id, policy));
         }
         while !left.is_empty() {
             let before = if in_turn { at_first.clone() } else { self.ready_before(&left) };
@@ -213,8 +213,8 @@ impl<'a> Simulation<'a> {
         met
     }
 
-    /// Moves a pod without downtime, if its new pod comes first. Returns whether the pod has moved.
-    fn move_new_pod_first(&mut self, id: usize, policy: &Policy) -> bool {
+    /// Moves a pod, if its new pod comes first. Returns whether the pod has moved.
+    fn move_new_pod_first(&mut self, met: &mut Vec<DrainFinding>, id: usize, policy: &Policy) -> bool {
         let Some(demand @ Demand { group, .. }) = self.demand(id) else { return false };
         // The new pod counts as healthy too, so a budget that is just met allows one eviction.
         let is_allowed = match group.budgets.as_slice() {
@@ -227,6 +227,9 @@ impl<'a> Simulation<'a> {
             && is_allowed
             && self.scheduler.choose(demand).is_some();
         if moves {
+            if group.host_network && group.on.len() == 1 {
+                record_problem(met, group, FindingKind::Downtime(Cause::AddressChanges));
+            }
             self.force_delete(id);
             self.reschedule(id);
         }

@@ -354,6 +354,13 @@ fn forecast_reports_an_evicted_pod_that_fits_nowhere_because_of_anti_affinity() 
 }
 
 #[test]
+fn single_pod_in_the_network_of_its_node_changes_its_address() {
+    let ingress = PodGroup { new_pod_first: NewPodFirst::Always, host_network: true, ..shop(&["w1"]) };
+    let found = findings(&on_two_workers(Vec::new(), vec![ingress]));
+    assert_eq!(found, [(node("w1"), 1, FindingKind::Downtime(Cause::AddressChanges))]);
+}
+
+#[test]
 fn forecast_names_a_single_replica_that_could_get_its_new_pod_first() {
     let single = |new_pod_first| PodGroup { new_pod_first, ..shop(&["w1"]) };
     let could = on_two_workers(Vec::new(), vec![single(NewPodFirst::ByPlan)]);
