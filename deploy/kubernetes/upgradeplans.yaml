@@ -405,6 +405,7 @@ spec:
                       - container-runtime
                       - cgroup-v1
                       - swap
+                      - swap-at-boot
                       - kubelet-state
                       - kubelet-ahead
                       - drift

@@ -8,6 +8,12 @@ use serde_json::Value;
 
 use crate::{flags, yaml};
 
+/// Whether the node has any manifest. The kubelet ignores hidden files, such as the `.kubelet-keep` of its
+/// Debian package. Fails if the folder cannot be listed.
+pub async fn any(files: &dyn Files, layout: &Layout) -> HostResult<bool> {
+    Ok(files.list(&layout.manifests()).await?.iter().any(|name| !name.starts_with('.')))
+}
+
 /// The settings of a static pod's container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StaticPod {

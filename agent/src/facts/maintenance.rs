@@ -4,6 +4,8 @@ use liftlock_agent_host::Host;
 use liftlock_agent_node::certificates::{authorities, leaves};
 use liftlock_proto::v1::MaintenanceFacts;
 
+use super::next_boot;
+
 /// The facts about certificates say why one cannot be read, so this leaves it out.
 pub(super) async fn maintenance(host: &Host, is_control_plane: bool) -> MaintenanceFacts {
     let mut ends = Vec::new();
@@ -16,5 +18,7 @@ pub(super) async fn maintenance(host: &Host, is_control_plane: bool) -> Maintena
         reboot_unread: needs_reboot.as_ref().err().map(ToString::to_string).unwrap_or_default(),
         needs_reboot: needs_reboot.unwrap_or_default(),
         certificates_expire_at_s: ends.into_iter().min(),
+        swap_at_boot: next_boot::swap(host).await,
+        lost_at_boot: next_boot::lost(host).await,
     }
 }

@@ -6,7 +6,7 @@ use std::fmt::Display;
 use liftlock_agent_host::{Host, HostResult, RunningContainer};
 use liftlock_agent_node::edits::{Edits, unedited};
 use liftlock_agent_node::resources::Resources;
-use liftlock_agent_node::{addons, control_plane_folders, edits};
+use liftlock_agent_node::{addons, control_plane_folders, edits, static_pod};
 use liftlock_agent_survey::{self as survey, Api, or_unread};
 use liftlock_proto::image::tag;
 use liftlock_proto::machine::{MACHINE_ID, hash_machine_id};
@@ -22,6 +22,7 @@ mod kubelet;
 mod kubelet_state;
 mod machine;
 mod maintenance;
+mod next_boot;
 pub(crate) mod objects;
 pub(crate) mod obstacles;
 
@@ -182,7 +183,7 @@ async fn machine(host: &Host) -> HostResult<String> {
 pub(crate) async fn not_joined(host: &Host) -> HostResult<bool> {
     let kubelet = host.files.exists(&host.layout.kubelet_kubeconfig()).await?;
     let bootstrap = host.files.exists(&host.layout.at("/etc/kubernetes/bootstrap-kubelet.conf")).await?;
-    Ok(!kubelet && !bootstrap && host.files.list(&host.layout.manifests()).await?.is_empty())
+    Ok(!kubelet && !bootstrap && !static_pod::any(host.files.as_ref(), &host.layout).await?)
 }
 
 async fn cluster_facts(host: &Host, local_etcd: bool, errors: &mut Errors) -> Option<ClusterFacts> {

@@ -378,6 +378,10 @@ pub struct NodeFindings {
     pub downgrades: bool,
     /// Whether the system asks for a reboot; `None` if the agent is too old for maintenance.
     pub needs_reboot: Option<Fact<bool>>,
+    /// The swap areas that the next boot turns on.
+    pub swap_at_boot: Vec<String>,
+    /// The kernel settings and modules that pods rely on, and that no file brings back after a boot.
+    pub lost_at_boot: Vec<String>,
     /// The version of the installed kubeadm.
     pub installed_kubeadm: Option<KubernetesVersion>,
     /// The version of the installed kubelet, which may not run yet.
@@ -401,6 +405,8 @@ impl Default for NodeFindings {
             rehearses: false,
             downgrades: false,
             needs_reboot: None,
+            swap_at_boot: Vec::new(),
+            lost_at_boot: Vec::new(),
             installed_kubeadm: None,
             installed_kubelet: None,
         }

@@ -47,6 +47,8 @@ fn of_node(facts: &v1::NodeFacts) -> NodeFindings {
         next_repository_unread: Some(facts.next_repository_unread.clone()).filter(|why| !why.is_empty()),
         rehearses: facts.rehearses,
         downgrades: facts.downgrades,
+        swap_at_boot: facts.maintenance.iter().flat_map(|found| found.swap_at_boot.clone()).collect(),
+        lost_at_boot: facts.maintenance.iter().flat_map(|found| found.lost_at_boot.clone()).collect(),
         needs_reboot: facts
             .maintenance
             .as_ref()

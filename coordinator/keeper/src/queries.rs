@@ -8,10 +8,10 @@ use liftlock_core::cluster::{ClusterReport, MAX_RECONNECT_S};
 use liftlock_core::history::{HistoryKind, HistoryRecord};
 use liftlock_core::messages::{self, Live};
 use liftlock_core::plan::catalogue::Catalogue;
-use liftlock_core::plan::coordinator_node;
 use liftlock_core::plan::gates::{ROLLOUT_ACTIVE, Verdict, When};
 use liftlock_core::plan::path::{Path, gates_on_the_way};
 use liftlock_core::plan::planning::refuse_unknown_gates;
+use liftlock_core::plan::{coordinator_node, reboots};
 use liftlock_core::rollout::IndexedPlan;
 use liftlock_core::rollout::budget::Wait;
 use liftlock_core::rollout::cause::Cause;
@@ -134,6 +134,11 @@ impl Keeper {
     /// What this path means for the coordinator's own node, if anything.
     pub fn coordinator_note(&self, path: &Path) -> Option<String> {
         coordinator_node::note(path, &self.report())
+    }
+
+    /// What the reboots of this path would lose.
+    pub fn reboot_notes(&self, path: &Path) -> Vec<String> {
+        reboots::notes(path, &self.report())
     }
 
     /// Lists every node that has an agent or a Node object. If a node has not sent facts since its

@@ -61,6 +61,9 @@ pub struct PlanAnswerView {
     /// What the plans mean for the coordinator's own machine; omitted if they do not disturb it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub coordinator_note: Option<String>,
+    /// The kernel settings and modules that the plans' reboots can lose; omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub reboot_notes: Vec<String>,
     /// What the target's programs did on each node; only with `--rehearse`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub rehearsal: Vec<RehearsalView>,
@@ -258,7 +261,7 @@ fn step_view(step: &Step, source: &PackageSource, etcd_changes: bool) -> StepVie
 impl View for PlanAnswerView {
     fn table(&self, paint: Paint) -> String {
         let mut text = self.each_stop(paint) + &self.left_out() + &self.conduct();
-        if let Some(note) = &self.coordinator_note {
+        for note in self.coordinator_note.iter().chain(&self.reboot_notes) {
             let _ = writeln!(text, "{}", paint.paint(Tone::Notice, note));
         }
         for note in self.plans().filter_map(|plan| plan.unknown_minor.as_ref()) {
@@ -299,6 +302,7 @@ impl PlanAnswerView {
             edits: answer.edits.into_iter().map(Into::into).collect(),
             raised_by_hand: answer.raised_by_hand,
             coordinator_note: Some(answer.coordinator_note).filter(|note| !note.is_empty()),
+            reboot_notes: answer.reboot_notes,
             conduct,
             rehearsal: Vec::new(),
             refusals,

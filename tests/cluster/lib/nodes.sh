@@ -115,6 +115,9 @@ node_install() { # NODE VERSION
   on "$1" env DEBIAN_FRONTEND=noninteractive apt-get -qq install -y "kubeadm=$release" "kubelet=$release" "kubectl=$release"
   on "$1" apt-mark hold kubeadm kubelet kubectl
   on "$1" systemctl enable --quiet kubelet
+  # The official package of the kubelet has this folder and this file, which an old kubeadm would refuse.
+  on "$1" mkdir -p /etc/kubernetes/manifests
+  if since 32 "$2"; then on "$1" touch /etc/kubernetes/manifests/.kubelet-keep; fi
 }
 
 # sandbox_image VERSION: the pause image that this version's kubeadm names

@@ -10,6 +10,9 @@ use super::{Compared, Patch, PatchType, edit};
 /// The fields that kubeadm sets separately on each node.
 const PER_NODE_FIELDS: [&str; 3] = ["apiVersion", "containerRuntimeEndpoint", "kind"];
 
+/// The fields that must fit the machine and its container runtime. No other node's value can be right.
+const OF_THE_MACHINE: [&str; 2] = ["cgroupDriver", "providerID"];
+
 /// The patch target for the kubelet's configuration. kubeadm looks for this word in the names of
 /// patch files.
 pub(super) const TARGET: &str = "kubeletconfiguration";
@@ -20,7 +23,7 @@ const RESOLVED: (&str, &str) = ("resolvConf", "/run/systemd/resolve/resolv.conf"
 
 /// Compares a node's kubelet configuration with the cluster's. A setting that exists only in the
 /// node's file is preserved with a patch. If a setting exists in both configurations, kubeadm
-/// writes the cluster's value.
+/// writes the cluster's value, except for [`OF_THE_MACHINE`].
 pub(super) fn compare(cluster: &Value, node: &Value) -> Compared {
     let mut edits = Vec::new();
     let own = collect_own_settings(cluster, node, "", &mut edits);
@@ -83,7 +86,7 @@ fn collect_own_settings(
             if !inner.is_empty() {
                 own.insert(name.clone(), Value::Object(inner));
             }
-        } else if is_unset(given) {
+        } else if is_unset(given) || OF_THE_MACHINE.contains(&setting.as_str()) {
             edits.push(edit(&setting, value, EditFate::Kept, &Value::Null));
             own.insert(name.clone(), value.clone());
         } else {
@@ -152,6 +155,17 @@ mod tests {
         let own =
             json!({"evictionHard": {"memory.available": "500Mi"}, "maxPods": 250, "syncFrequency": "30s"});
         assert_eq!(patches[0].content, own);
+    }
+
+    #[test]
+    fn node_keeps_the_cgroup_driver_that_its_runtime_uses() {
+        let (mut cluster, mut node) = real();
+        (cluster["cgroupDriver"], node["cgroupDriver"]) = (json!("cgroupfs"), json!("systemd"));
+        let Compared { edits, patches } = compare(&cluster, &node);
+        assert_eq!(
+            (edits[0].fate(), &patches[0].content),
+            (EditFate::Kept, &json!({"cgroupDriver": "systemd"}))
+        );
     }
 
     #[test]

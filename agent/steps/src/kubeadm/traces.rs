@@ -2,6 +2,7 @@
 
 use liftlock_agent_engine::context::Context;
 use liftlock_agent_host::HostResult;
+use liftlock_agent_node::static_pod;
 use liftlock_proto::plan::Role;
 
 /// Whether /etc/kubernetes on this machine contains a cluster's files, such as `kubelet.conf`. Such
@@ -14,7 +15,7 @@ pub(crate) async fn has_cluster_files(cx: &Context) -> HostResult<bool> {
             return Ok(true);
         }
     }
-    Ok(!files.list(&layout.manifests()).await?.is_empty())
+    static_pod::any(files.as_ref(), layout).await
 }
 
 async fn has_etcd_data(cx: &Context) -> HostResult<bool> {

@@ -8,6 +8,7 @@ use liftlock_testing::sample::Sample;
 
 use super::every_step::{continue_after_faults, run_twice, run_without_lease, same};
 use super::harness::{End, FROM, Leased, assert_contains_all, drain_step, shape};
+use crate::kubeadm::traces::has_cluster_files;
 
 /// The steps with which a machine joins.
 fn joining(role: Role) -> Vec<Step> {
@@ -163,6 +164,18 @@ fn join_credentials_are_neither_logged_nor_kept() {
 
 // Invariant: REPLACE-8
 /// The step `kubeadm-join` fails, and does not run `kubeadm reset` on the node.
+#[test]
+fn placeholder_of_the_kubelets_package_is_no_trace_of_a_cluster() {
+    let leased = lease(&with_machine(), "n1", joining(Role::Worker));
+    let cx = leased.context(&leased.step("kubeadm-join"));
+    for (name, is_trace) in [(".kubelet-keep", false), ("etcd.yaml", true)] {
+        leased.meddle(|machine| {
+            machine.disk.put(format!("/etc/kubernetes/manifests/{name}").as_str(), "", 0o644)
+        });
+        assert_eq!(leased.twin.drive(has_cluster_files(&cx)).done().unwrap().unwrap(), is_trace);
+    }
+}
+
 #[test]
 fn joining_fails_if_the_machine_already_belongs_to_a_cluster() {
     let twin = with_machine();

@@ -28,6 +28,7 @@ pub mod path;
 mod pipeline;
 pub mod planning;
 pub mod pools;
+pub mod reboots;
 pub mod rehearsal;
 pub mod replace;
 pub mod seal;

@@ -627,14 +627,15 @@ pub(super) fn raise(report: &mut ClusterReport, version: KubernetesVersion, spar
         if let Some(object) = &mut node.object {
             object.kubelet_version = object.kubelet_version.map(|_| version);
         }
-        if let Some(agent) = node.agent.as_mut().filter(|_| control_plane) {
+        let Some(agent) = &mut node.agent else { continue };
+        if control_plane {
             agent.control_plane_version = Some(version);
-            // kubeadm overwrites the manifests during the upgrade. A manual edit survives only if
-            // it is marked `Fate::Kept`.
             agent.drift = Ok(Vec::new());
-            if let Some(Ok(edits)) = &mut agent.findings.edits {
-                edits.retain(|edit| matches!(edit.fate, Fate::Kept | Fate::LeftAlone));
-            }
+        }
+        // kubeadm overwrites its files during the upgrade. A manual edit survives only if it is marked
+        // `Fate::Kept`.
+        if let Some(Ok(edits)) = &mut agent.findings.edits {
+            edits.retain(|edit| matches!(edit.fate, Fate::Kept | Fate::LeftAlone));
         }
     }
 }

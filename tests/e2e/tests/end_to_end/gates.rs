@@ -198,7 +198,9 @@ async fn upgrade_is_refused_if_a_node_cannot_run_the_target_version() {
         let more = "failSwapOn: true\nfeatureGates: {KubeletConfigFile: true}\n";
         map["data"]["kubelet"] = format!("{}{more}", map["data"]["kubelet"].as_str().unwrap()).into();
     });
-    refused_by("swap", &["w1", "/dev/sda2"]).await;
+    let both = ["w1 has active swap (/dev/sda2)", "failSwapOn=false would become true", "--accept drift"];
+    fails(&fleet, 3, &PLAN).await.must_contain(&both);
+    fs::write(&kubelet, configuration).unwrap();
     fs::write(&swaps, none).unwrap();
     // Put a removed feature gate into the `ConfigMap` kubelet-config. No node has this feature gate
     // yet, but kubeadm would write it to every node during the upgrade.

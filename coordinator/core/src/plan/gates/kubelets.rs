@@ -12,7 +12,7 @@
 use liftlock_proto::version::KubernetesVersion;
 
 use super::Occasion::{Check, Maintenance, Renewal, Undo, Upgrade};
-use super::{Acceptable, Finding, Gate, GateCheck, Needs, When};
+use super::{Acceptable, Finding, Gate, GateCheck, Needs, When, removed};
 use crate::plan::minors::{Requirement, minors};
 
 /// Refuses an upgrade if a kubelet's version is not a Kubernetes release. The version skew of such
@@ -56,6 +56,37 @@ pub(super) static SKEW: Gate = Gate {
             Finding::closed(format!(
                 "{name}'s kubelet runs {kubelet}, which is too old for {target}. Note: This kubelet may be \
                  at most {allowed} minor versions behind the API server. Hint: Upgrade that kubelet first"
+            ))
+        })
+    }),
+};
+
+/// Refuses kubelets that would be newer than the version that the API servers emulate. The skew policy
+/// goes by that version, and not by the program's.
+pub(super) static EMULATED: Gate = Gate {
+    name: "emulated-version",
+    about: "no API server is pinned to behave like an earlier version than the target",
+    occasions: &[Upgrade, Check(Needs::Nothing)],
+    acceptable: Acceptable::Never,
+    when: When::Before,
+    check: GateCheck::Once(|situation, cluster| {
+        // The gate `removed-argument` says so if the arguments are unknown.
+        let arguments = removed::arguments(situation, cluster).ok()?;
+        let pins = arguments
+            .iter()
+            .filter(|one| one.component == "kube-apiserver" && one.flag == "--emulated-version");
+        let minor =
+            |pin: &str| pin.strip_prefix("kube=").unwrap_or(pin).strip_prefix("1.")?.parse::<u16>().ok();
+        let emulated = pins.flat_map(|pin| pin.value.split(',')).filter_map(minor).min()?;
+        let target = situation.target.minor;
+        let is_new_minor = cluster.kubeadm_config_version.minor < target
+            || situation.to_raise().any(|node| node.kubelet_minor() < target);
+        (emulated < target && is_new_minor).then(|| {
+            Finding::closed(format!(
+                "the API servers would keep behaving like v1.{emulated}, so kubelets of {} would be too new for \
+                 them. Hint: Remove --emulated-version from the ConfigMap kubeadm-config and from the static pod \
+                 manifests",
+                situation.target.minor_name()
             ))
         })
     }),

@@ -2,7 +2,7 @@
 //! a machine does not meet them, its kubelet does not start after the upgrade.
 
 use liftlock_proto::argv;
-use liftlock_proto::maintenance::WantedRuntime;
+use liftlock_proto::maintenance::{RebootPolicy, WantedRuntime};
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::Policy;
 use liftlock_proto::version::KubernetesVersion;
@@ -213,6 +213,33 @@ pub(super) static SWAP: Gate = Gate {
                 node.name
             ))
         })
+    }),
+};
+
+/// Refuses to reboot a node that would come back with swap, if its kubelet forbids swap. An operator can
+/// accept this, because a unit of theirs may turn it off again.
+pub(super) static SWAP_AT_BOOT: Gate = Gate {
+    name: "swap-at-boot",
+    about: "no reboot turns swap on for a kubelet that does not allow swap",
+    occasions: &[Upgrade, Maintenance],
+    acceptable: Acceptable::Always,
+    when: When::Before,
+    check: GateCheck::Plan(|situation, policy| {
+        let found = |node: &Candidate<'_>| {
+            let findings = &node.agent().filter(|_| policy.reboot != RebootPolicy::Never)?.findings;
+            let fails = findings.kubelet.as_ref().is_ok_and(|kubelet| kubelet.fails_on_swap);
+            // The gate `swap` reports swap that is on already.
+            let is_off = findings.swap.as_ref().is_ok_and(Vec::is_empty);
+            let swap = listed_if_any(&findings.swap_at_boot).filter(|_| fails && is_off)?;
+            let found = Finding::closed(format!(
+                "the kubelet of {} would not start after a reboot, because /etc/fstab turns swap on ({swap}). \
+                 Hint: Remove the swap entries from that file. Hint: Or set `failSwapOn: false` in the kubelet's \
+                 configuration",
+                node.name
+            ));
+            Some(found.on(node.name))
+        };
+        situation.to_raise().filter_map(found).collect()
     }),
 };
 

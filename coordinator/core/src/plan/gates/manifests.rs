@@ -1,7 +1,7 @@
 //! Gates for the files and objects that kubeadm overwrites, such as the static pod manifests of the
 //! control plane.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use liftlock_proto::argv::SKIP_PHASES_MIN_MINOR;
 use liftlock_proto::name::NodeName;
@@ -11,8 +11,10 @@ use super::Occasion::{Maintenance, Renewal, Undo, Upgrade};
 use super::{Acceptable, Finding, Gate, GateCheck, When};
 use crate::cluster::edits::{Edit, Fate, plain};
 use crate::cluster::{Drift, UNREADABLE_FILE as UNREADABLE};
-use crate::lists::listed;
-use crate::plan::situation::Situation;
+use crate::lists::{listed, listed_if_any};
+use crate::plan::situation::{Candidate, Situation};
+
+const KUBELET_CONFIGURATION: &str = "/var/lib/kubelet/config.yaml";
 
 /// How many lines of an edited manifest a refusal shows.
 const DRIFT_LINES: usize = 4;
@@ -58,7 +60,7 @@ pub(super) static UNREADABLE_FILE: Gate = Gate {
 /// objects without a warning. An operator can accept the loss of an edit, but not of etcd's folder.
 pub(in crate::plan) static DRIFT: Gate = Gate {
     name: "drift",
-    about: "the upgrade keeps your edits of the manifests and of the kube-proxy DaemonSet",
+    about: "the upgrade keeps your edits of the manifests, the kubelets' settings and the kube-proxy DaemonSet",
     occasions: &[Upgrade, Undo],
     acceptable: Acceptable::Always,
     when: When::Before,
@@ -108,9 +110,46 @@ pub(in crate::plan) static DRIFT: Gate = Gate {
             let found = Finding::closed(format!("kubeadm cannot upgrade etcd on {name}. Cause: {why}"));
             Some(Finding { fatal: true, ..found.on(name) })
         });
-        folders.chain(found).chain(objects).chain(overwritten).collect()
+        folders
+            .chain(found)
+            .chain(own_kubelet_settings(situation))
+            .chain(objects)
+            .chain(overwritten)
+            .collect()
     }),
 };
+
+/// Finds the kubelet settings that kubelet-config would replace, although they are a node's own. A value
+/// that all nodes of one version share is the cluster's earlier one: the operator has changed it in the `ConfigMap`.
+fn own_kubelet_settings(situation: &Situation<'_>) -> Vec<Finding> {
+    let replaced = |edit: &&Edit| {
+        edit.file == KUBELET_CONFIGURATION && edit.fate == Fate::Replaced && !edit.value.is_empty()
+    };
+    let of = |node: &Candidate<'_>| -> Option<BTreeSet<Edit>> {
+        Some(node.agent()?.findings.edits.as_ref()?.as_ref().ok()?.iter().filter(replaced).cloned().collect())
+    };
+    // A node that is further upgraded no longer shows what it had.
+    let mut shared = BTreeMap::new();
+    for (node, edits) in situation.nodes().filter_map(|node| Some((node, of(node)?))) {
+        shared
+            .entry(node.kubelet_version())
+            .or_insert_with(|| edits.clone())
+            .retain(|edit| edits.contains(edit));
+    }
+    let finding = |node: &Candidate<'_>| {
+        let (name, own) = (node.name, &of(node)? - shared.get(&node.kubelet_version())?);
+        let own = own
+            .iter()
+            .map(|edit| format!("{} would become {}", edit.describe_current(), plain(&edit.instead)));
+        let found = Finding::closed(format!(
+            "the upgrade would replace settings of the kubelet on {name} by those of the ConfigMap kubelet-config: \
+             {}. Hint: To keep them, pass them as flags in /etc/default/kubelet or /etc/sysconfig/kubelet",
+            listed_if_any(own)?
+        ));
+        Some(found.on(name))
+    };
+    situation.to_raise().filter_map(finding).collect()
+}
 
 /// Says why kubeadm may write to an add-on although another tool owns it.
 fn overwritten(situation: &Situation<'_>, present: KubernetesVersion, owner: &Edit) -> Option<Finding> {

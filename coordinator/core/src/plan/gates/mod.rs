@@ -235,7 +235,7 @@ pub enum Verdict {
 
 /// The list follows the course of an upgrade: a gate comes first if its problem would
 /// make the upgrade fail first.
-static GATES: [&Gate; 55] = [
+static GATES: [&Gate; 57] = [
     &planning::ROLLOUT_ACTIVE,
     &planning::NO_CONTROL_PLANE,
     &planning::ON_BLOCKED,
@@ -254,6 +254,7 @@ static GATES: [&Gate; 55] = [
     &nodes::NOT_READY,
     &kubelets::UNKNOWN,
     &kubelets::SKEW,
+    &kubelets::EMULATED,
     &kubelets::KUBEADM_SKEW,
     &api::UNREADY,
     &etcd::EXTERNAL,
@@ -282,6 +283,7 @@ static GATES: [&Gate; 55] = [
     &machines::CONTAINER_RUNTIME,
     &machines::CGROUP_V1,
     &machines::SWAP,
+    &machines::SWAP_AT_BOOT,
     &machines::KUBELET_STATE,
     &machines::DISK_SPACE,
     &kubelets::AHEAD,

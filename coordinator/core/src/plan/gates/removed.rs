@@ -285,7 +285,7 @@ fn removed_in(situation: &Situation<'_>, what: Removed, name: &str) -> Option<u1
 
 /// The arguments that the control plane components will have after the upgrade. They come from two
 /// sources: kubeadm-config, and the manual manifest edits that survive the upgrade.
-fn arguments(situation: &Situation<'_>, cluster: &ControlPlaneReport) -> Fact<Vec<ExtraArgument>> {
+pub(super) fn arguments(situation: &Situation<'_>, cluster: &ControlPlaneReport) -> Fact<Vec<ExtraArgument>> {
     let mut arguments = cluster.findings.extra_arguments.clone()?;
     let edits = situation.to_raise().filter_map(|node| node.agent()?.findings.edits.as_ref()?.as_ref().ok());
     arguments.extend(edits.flatten().filter_map(Edit::as_argument));

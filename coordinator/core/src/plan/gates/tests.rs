@@ -1,5 +1,7 @@
 use std::collections::BTreeSet;
 
+use liftlock_proto::maintenance::RebootPolicy;
+
 use super::*;
 use crate::cluster::edits::{Edit, Fate};
 use crate::cluster::{
@@ -647,6 +649,48 @@ fn manifest_edit_blocks_the_upgrade_only_if_the_edit_would_be_lost() {
     assert_refused(&report, "drift", &parts, true);
     report.agent_mut("cp2").findings.edits = None;
     assert_refused(&report, "drift", &["cp2", "the upgrade would undo edits of the manifests"], true);
+}
+
+#[test]
+fn kubelets_must_not_pass_the_version_that_the_api_servers_emulate() {
+    let mut report = cluster_at(32);
+    for pin in ["1.32", "other=1.40,kube=1.31"] {
+        set_arguments(&mut report, &[("kube-apiserver", "--emulated-version", pin)]);
+        assert_refused(&report, "emulated-version", &["kubelets of v1.33", "kubeadm-config"], false);
+    }
+    set_arguments(&mut report, &[("kube-apiserver", "--emulated-version", "1.33")]);
+    assert_passes(&report);
+}
+
+#[test]
+fn swap_that_a_reboot_would_turn_on_refuses_only_a_plan_that_may_reboot() {
+    let mut report = cluster_at(32);
+    report.agent_mut("w1").findings.swap_at_boot = vec!["/swap.img".to_owned()];
+    assert_passes(&report);
+    let rebooting = Policy { reboot: RebootPolicy::IfNeeded, ..Policy::default() };
+    for node in ["cp1", "cp2", "cp3", "w1", "w2"] {
+        report.agent_mut(node).findings.needs_reboot = Some(Ok(true));
+    }
+    let refusals = refused(&report, &rebooting);
+    assert_eq!(rules(&refusals), ["swap-at-boot"]);
+    assert!(refusals[0].message.contains("/swap.img"), "{refusals:?}");
+    report.kubelet_mut("w1").fails_on_swap = false;
+    assert_eq!(refused(&report, &rebooting), []);
+}
+
+// Invariant: NODE-6
+#[test]
+fn kubelet_setting_needs_consent_if_it_is_a_nodes_own_but_not_if_the_config_map_has_changed() {
+    let mut report = cluster_at(32);
+    let replaced = edit("/var/lib/kubelet/config.yaml", "maxPods", "250", Fate::Replaced, "110");
+    for node in ["cp1", "cp2", "cp3", "w1", "w2"] {
+        report.agent_mut(node).findings.edits = Some(Ok(vec![replaced.clone()]));
+    }
+    assert_passes(&report);
+    for node in ["cp1", "cp2", "cp3", "w2"] {
+        report.agent_mut(node).findings.edits = Some(Ok(Vec::new()));
+    }
+    assert_refused(&report, "drift", &["w1", "maxPods=250 would become 110", "kubelet-config"], true);
 }
 
 #[test]

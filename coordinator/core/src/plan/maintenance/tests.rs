@@ -3,8 +3,8 @@ use liftlock_proto::plan::{PlanKind, Role};
 use super::*;
 use crate::fixtures::{cluster_at, order, rules, version};
 use crate::plan::catalogue::OPEN;
-use crate::plan::coordinator_node;
 use crate::plan::path::{Path, make_path};
+use crate::plan::{coordinator_node, reboots};
 
 /// w1 asks for a reboot, and only w2 has containerd 1.x.
 fn cluster(minor: u16) -> ClusterReport {
@@ -85,6 +85,20 @@ fn runtime_in_the_plan_opens_its_gate_and_comes_before_the_kubelet() {
         steps.windows(3).any(|three| three == ["drain", "upgrade-runtime", "install-kubelet"]),
         "{steps:?}"
     );
+}
+
+#[test]
+fn plan_names_what_its_reboots_would_lose() {
+    let mut report = cluster(33);
+    for node in ["w1", "w2"] {
+        report.agent_mut(node).findings.lost_at_boot = vec!["net.ipv4.ip_forward=1".to_owned()];
+    }
+    for (reboot, nodes) in [(RebootPolicy::Always, "w1, w2"), (RebootPolicy::IfNeeded, "w1")] {
+        let first = planned(&report, Maintenance::default(), &rebooting(reboot)).unwrap();
+        let notes = reboots::notes(&Path { first, onward: Vec::new() }, &report);
+        let expected = format!("A reboot of {nodes} can lose net.ipv4.ip_forward=1,");
+        assert!(notes.len() == 1 && notes[0].starts_with(&expected), "{notes:?}");
+    }
 }
 
 #[test]

@@ -159,6 +159,21 @@ fn identical_edits_on_several_nodes_are_listed_once() {
 }
 
 #[test]
+fn change_of_kubelet_config_needs_no_consent_at_any_stop() {
+    let [file, setting, value, instead] =
+        ["/var/lib/kubelet/config.yaml", "maxPods", "110", "250"].map(str::to_owned);
+    let edit = Edit { file, setting, value, fate: Fate::Replaced, instead };
+    let mut report = report(3, 2, minor(19, 7));
+    for name in ["cp1", "cp2", "cp3", "w1", "w2"] {
+        report.agent_mut(name).findings.edits = Some(Ok(vec![edit.clone()]));
+    }
+    assert_eq!(path(&report, minor(21, 2)).plans().count(), 2);
+    report.run(&["cp1"], minor(20, 2));
+    report.agent_mut("cp1").findings.edits = Some(Ok(Vec::new()));
+    assert_eq!(path(&report, minor(21, 2)).plans().count(), 2, "also after an abort");
+}
+
+#[test]
 fn unfinished_upgrade_is_completed_before_the_upgrade_to_the_next_minor_version() {
     let mut report = report(3, 2, minor(19, 7));
     report.run(&["cp1"], minor(20, 2));
