@@ -85,6 +85,10 @@ pub struct Settings {
     /// its API server to the other etcd members. This needs the program nft. The default is true.
     #[arg(long, value_name = "BOOL")]
     pub api_detour: Option<bool>,
+    /// Before this node is uncordoned, check with a short-lived pod that its network and its registries
+    /// work as before. The default is true.
+    #[arg(long, value_name = "BOOL")]
+    pub node_proof: Option<bool>,
     /// While kubeadm upgrades this control plane, stop the old API server as soon as it can no
     /// longer answer requests. This saves about a minute. The default is true.
     #[arg(long, value_name = "BOOL")]
@@ -170,6 +174,7 @@ impl Config {
             etcd_endpoint: over.etcd_endpoint.or(read.etcd_endpoint),
             api_timeout: over.api_timeout.or(read.api_timeout),
             api_detour: over.api_detour.or(read.api_detour),
+            node_proof: over.node_proof.or(read.node_proof),
             end_useless_api_server: over.end_useless_api_server.or(read.end_useless_api_server),
             delete_outdated_mirror_pods: over
                 .delete_outdated_mirror_pods
@@ -265,6 +270,7 @@ impl Config {
                 .api_timeout
                 .map_or(API_TIMEOUT, |timeout| timeout.try_into().unwrap_or_default()),
             api_detour: self.settings.api_detour.unwrap_or(true),
+            node_proof: self.settings.node_proof.unwrap_or(true),
             shortcuts: Shortcuts {
                 end_useless_api_server: self.settings.end_useless_api_server.unwrap_or(true),
                 delete_outdated_mirror_pods: self.settings.delete_outdated_mirror_pods.unwrap_or(true),

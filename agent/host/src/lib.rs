@@ -29,6 +29,7 @@ pub mod lease;
 pub mod objects;
 pub mod outputs;
 mod packages;
+pub mod probe;
 mod runtime;
 pub mod sandbox;
 mod system_packages;
@@ -99,6 +100,8 @@ pub struct Host {
     pub detour: Option<Arc<dyn Detour>>,
     /// The sandboxes for rehearsals; `None` on a simulated node, whose programs are not real.
     pub sandboxes: Option<Arc<dyn sandbox::Sandboxes>>,
+    /// Tries the node as a pod would; `None` on a simulated node, or if the configuration turns it off.
+    pub probe: Option<Arc<dyn probe::Probe>>,
     /// The clock.
     pub clock: Arc<dyn Clock>,
     /// How long a step repeats its requests while the API server does not answer.

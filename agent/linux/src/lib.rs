@@ -7,6 +7,7 @@
 //! | `kube`, `etcd`, `runtime` | the clients for the API server, etcd and the container runtime |
 //! | `detour_process` | the process that passes API clients to other control planes |
 //! | `sandbox` | the sealed unit in which an upgrade is rehearsed |
+//! | `probe` | tries the network from inside a pod |
 //! | `packages` | apt, dnf, zypper, and plain executables |
 
 pub mod detour_process;
@@ -14,6 +15,7 @@ mod disk;
 pub mod etcd;
 pub mod kube;
 pub mod packages;
+mod probe;
 pub mod real_host;
 pub mod runtime;
 pub mod sandbox;

@@ -10,6 +10,7 @@ use liftlock_proto::name::NodeName;
 use crate::etcd::RealEtcd;
 use crate::kube::RealKube;
 use crate::packages::{NodePackages, PackageSettings};
+use crate::probe::RealProbe;
 use crate::runtime::RealRuntime;
 use crate::sandbox::RealSandboxes;
 pub use crate::system::programs::PATH;
@@ -37,6 +38,8 @@ pub struct RealConfig {
     pub shortcuts: Shortcuts,
     /// Whether API clients take a detour while this control plane is upgraded.
     pub api_detour: bool,
+    /// Whether the node must prove that it works for pods before it is uncordoned.
+    pub node_proof: bool,
     /// The package manager, and where the packages come from.
     pub packages: PackageSettings,
 }
@@ -62,6 +65,7 @@ pub fn host(config: &RealConfig) -> HostResult<Host> {
     let endpoint = config.runtime_endpoint.clone();
     let runtime = Arc::new(RealRuntime::new(layout.clone(), files.clone(), commands.clone(), endpoint));
     let sandboxes = RealSandboxes::new(&layout, &config.path, runtime.clone());
+    let probe = RealProbe { kube: real.clone(), runtime: runtime.clone() };
     let etcd = RealEtcd::new(layout.clone(), files.clone(), config.etcd_endpoint.clone());
     let packages = NodePackages::new(
         &config.packages,
@@ -75,6 +79,7 @@ pub fn host(config: &RealConfig) -> HostResult<Host> {
     Ok(Host {
         detour: config.api_detour.then(|| Arc::new(RealDetour::new(&layout, config.path.clone())) as _),
         sandboxes: (layout.root == "/").then(|| Arc::new(sandboxes) as _),
+        probe: (config.node_proof && layout.root == "/").then(|| Arc::new(probe) as _),
         layout,
         files,
         trees,

@@ -15,6 +15,7 @@ use liftlock_proto::step::Step;
 mod components;
 mod disturbance;
 mod kubeadm;
+mod node_proof;
 mod progress;
 mod software;
 mod steps;

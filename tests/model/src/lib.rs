@@ -148,6 +148,7 @@ impl Twin {
             runtime: Arc::clone(&twin) as Arc<_>,
             detour: Some(Arc::clone(&twin) as Arc<_>),
             sandboxes: None,
+            probe: None,
             clock: twin,
             api_timeout: API_TIMEOUT,
             shortcuts: Shortcuts {

@@ -52,6 +52,7 @@ mod quantity;
 mod readyz;
 mod replicas;
 mod selector;
+mod surroundings;
 #[cfg(test)]
 mod tests;
 mod watch;

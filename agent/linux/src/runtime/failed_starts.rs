@@ -40,9 +40,9 @@ pub(super) async fn find(runtime: &RealRuntime) -> HostResult<Vec<FailedStart>> 
     newest.retain(|_, container| container.state() == ContainerState::ContainerExited);
     let mut failed = Vec::new();
     for ((pod, _), container) in newest {
-        let request = ContainerStatusRequest { container_id: container.id };
+        let request = ContainerStatusRequest { container_id: container.id, verbose: false };
         // The kubelet may have removed the container since.
-        if let Ok(ContainerStatusResponse { status: Some(status) }) =
+        if let Ok(ContainerStatusResponse { status: Some(status), .. }) =
             runtime.call(what, "RuntimeService/ContainerStatus", REQUEST, request).await
             && (!STOPPED.contains(&status.exit_code) || status.reason == "OOMKilled")
             && status.finished_at.saturating_sub(status.created_at) < START_NS

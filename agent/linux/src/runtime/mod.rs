@@ -22,11 +22,12 @@ use liftlock_agent_host::{
 use liftlock_agent_node::kubelet::Settings;
 use liftlock_proto::causes::causes;
 use liftlock_proto::cri::v1::{
-    Container, ContainerFilter, ContainerState, ContainerStateValue, Image, ImageFsInfoRequest,
-    ImageFsInfoResponse, ImageSpec, ImageStatusRequest, ImageStatusResponse, ListContainersRequest,
-    ListContainersResponse, ListImagesRequest, ListImagesResponse, ListPodSandboxRequest,
-    ListPodSandboxResponse, PodSandbox, PodSandboxFilter, PodSandboxState, PodSandboxStateValue,
-    PullImageRequest, PullImageResponse, StopContainerRequest, StopContainerResponse,
+    Container, ContainerFilter, ContainerState, ContainerStateValue, ContainerStatusRequest,
+    ContainerStatusResponse, Image, ImageFsInfoRequest, ImageFsInfoResponse, ImageSpec, ImageStatusRequest,
+    ImageStatusResponse, ListContainersRequest, ListContainersResponse, ListImagesRequest,
+    ListImagesResponse, ListPodSandboxRequest, ListPodSandboxResponse, PodSandbox, PodSandboxFilter,
+    PodSandboxState, PodSandboxStateValue, PullImageRequest, PullImageResponse, StopContainerRequest,
+    StopContainerResponse,
 };
 use prost::Message;
 use serde_json::Value;
@@ -117,6 +118,26 @@ impl RealRuntime {
         let info = self.image_status(image, true).await?.info.remove("info").unwrap_or_default();
         let info: Value = serde_json::from_str(&info).unwrap_or_default();
         Ok(info.get("chainID").and_then(Value::as_str).map(str::to_owned))
+    }
+
+    /// See [`liftlock_agent_host::probe::Probe::process_of`].
+    pub(crate) async fn process_of(&self, pod: &str) -> HostResult<Option<u64>> {
+        let mut running = self.list_running().await?.into_iter().map(|one| to_running_container(&one, &[]));
+        let Some(container) = running.find(|one| one.pod == pod) else { return Ok(None) };
+        let request = ContainerStatusRequest { container_id: container.id, verbose: true };
+        let mut status: ContainerStatusResponse = self
+            .call("cannot read a container's status", "RuntimeService/ContainerStatus", REQUEST, request)
+            .await?;
+        let info: Value =
+            serde_json::from_str(&status.info.remove("info").unwrap_or_default()).unwrap_or_default();
+        Ok(info.get("pid").and_then(Value::as_u64).filter(|pid| *pid != 0))
+    }
+
+    /// See [`liftlock_agent_host::probe::Probe::pulled_images`].
+    pub(crate) async fn pulled_images(&self) -> HostResult<Vec<String>> {
+        let mut images = self.list_images().await?;
+        images.sort_by_key(|image| image.size);
+        Ok(images.into_iter().flat_map(|image| image.repo_digests).collect())
     }
 
     async fn image_status(&self, image: &str, verbose: bool) -> HostResult<ImageStatusResponse> {

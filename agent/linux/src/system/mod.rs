@@ -10,10 +10,12 @@ pub(crate) mod files;
 #[cfg(test)]
 mod files_tests;
 mod instance_lock;
+pub(crate) mod kernel_state;
 mod mount;
 mod outputs;
 #[cfg(test)]
 mod outputs_tests;
+pub(crate) mod pod_network;
 pub(crate) mod programs;
 mod readiness;
 mod restore_entry;

@@ -64,6 +64,11 @@ async fn without_container(cx: &Context) -> Option<FailedStart> {
     pods.first()?;
     let running = cx.host.runtime.running().await.ok()?;
     pods.retain(|pod| running.iter().all(|container| container.pod != *pod));
+    cannot_create(cx, &pods).await
+}
+
+/// The first of these pods of kube-system for which the kubelet's log says why it has no container.
+pub(crate) async fn cannot_create(cx: &Context, pods: &[String]) -> Option<FailedStart> {
     pods.first()?;
     let log = cx.host.commands.read(&argv::journalctl_last_words("kubelet"), JOURNAL).await.ok()?;
     let mut pods = pods.iter().map(|pod| format!("kube-system/{pod}"));

@@ -10,8 +10,9 @@ use liftlock_agent_engine::context::{Captured, Context, PrepareContext, Reporter
 use liftlock_agent_engine::fence;
 use liftlock_agent_engine::meter::TimeRanges;
 use liftlock_agent_engine::step::{Observed, PreState, StepFailure, StepRunner};
-use liftlock_agent_host::Space;
 use liftlock_agent_host::lease::Lease;
+use liftlock_agent_host::probe::Probe;
+use liftlock_agent_host::{Host, Space};
 use liftlock_agent_node::redeploy::import::import;
 pub(super) use liftlock_model::sequence::{drain_step, drain_with, steps_of};
 use liftlock_model::{Fault, Machine, Meanwhile, Outcome, Picture, Shape, Twin, redeploy};
@@ -40,6 +41,7 @@ pub(super) struct Leased {
     pub(super) captured: Captured,
     pub(super) lease: Arc<Lease>,
     pub(super) log: Arc<Log>,
+    pub(super) probe: Option<Arc<dyn Probe>>,
 }
 
 /// Records the steps' output lines, and how much time the steps have spent on each kind of work.
@@ -144,6 +146,7 @@ impl Leased {
             captured: Captured::new(),
             lease: Arc::new(Lease::new(FencingToken(7), Duration::MAX)),
             log: Arc::default(),
+            probe: None,
         }
     }
 
@@ -155,7 +158,7 @@ impl Leased {
 
     pub(super) fn context(&self, step: &Step) -> Context {
         Context {
-            host: self.twin.host(self.node),
+            host: Host { probe: self.probe.clone(), ..self.twin.host(self.node) },
             node: self.node.parse().unwrap(),
             plan: self.plan.parse().unwrap(),
             step: step.name(),

@@ -12,6 +12,7 @@ mod harness;
 mod joining;
 mod late_edits;
 mod maintenance;
+mod node_proof;
 mod out_of_service;
 mod power_cuts;
 mod preparations;

@@ -73,6 +73,7 @@ impl Place {
         fs::create_dir_all(tree.agent_state()).unwrap();
         let config = RealConfig {
             api_detour: true,
+            node_proof: true,
             shortcuts: Shortcuts {
                 end_useless_api_server: true,
                 delete_outdated_mirror_pods: true,

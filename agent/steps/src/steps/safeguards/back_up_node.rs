@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::components::{kubelet, static_pods};
 use crate::kubeadm::kubeadm_addons;
+use crate::node_proof;
 use crate::progress::api::retry_transient;
 use crate::progress::earlier_steps;
 use crate::supervision::not_starting;
@@ -168,6 +169,10 @@ async fn manifests(
 
 #[async_trait]
 impl StepRunner for BackUpNode {
+    async fn recover(&self, cx: &Context) -> Result<(), StepFailure> {
+        Ok(node_proof::remove_leftover(cx).await?)
+    }
+
     /// The step is done if the backup is complete. A damaged backup is an error. The step does not
     /// make a new backup in that case, because the upgrade may already have changed the node.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
@@ -213,12 +218,14 @@ impl StepRunner for BackUpNode {
         let json = installed.write(cx, &folder).await?;
         index.entries.push(Entry { path: packages::NAME.into(), digest: FileDigest::of(&json) });
         not_starting::record_known(cx, &folder).await?;
+        node_proof::record(cx, &folder).await?;
         WrittenFiles::start(cx, &folder).await?;
         Ok(index.write(cx, &folder).await?)
     }
 
     /// A rollback does not delete the backup. A later upgrade makes a new backup.
     async fn undo(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
+        node_proof::finish_rollback(cx).await?;
         Ok(chosen_folder(cx, pre)?.close(cx).await?)
     }
 }

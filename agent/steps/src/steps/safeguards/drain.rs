@@ -19,6 +19,7 @@ use liftlock_proto::v1::{DrainPhase, SparedPod};
 
 use crate::components::{controllers, kubelet};
 use crate::kubeadm::traces::has_cluster_files;
+use crate::node_proof;
 use crate::progress::api::retry_transient;
 use crate::progress::earlier_steps::KUBEADM_JOIN;
 use crate::progress::waiting::{LOG_INTERVAL, NAMES, Progress, some_of};
@@ -518,7 +519,8 @@ impl StepRunner for Drain {
     /// Uncordons the node if an annotation on the Node shows that Liftlock cordoned it. Evicted
     /// pods are not moved back.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
-        if retry_transient(cx, || cx.host.kube.node()).await?.cordoned_by.is_some() {
+        let is_cordoned = retry_transient(cx, || cx.host.kube.node()).await?.cordoned_by.is_some();
+        if is_cordoned && !node_proof::has_failed(cx).await? {
             retry_transient(cx, || async { cx.host.kube.uncordon(&cx.permit()?).await }).await?;
         }
         Ok(())

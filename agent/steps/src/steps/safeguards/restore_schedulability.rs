@@ -1,5 +1,5 @@
-//! Uncordons the node if Liftlock has cordoned it, and waits until its workloads have recovered.
-//! The wait comes second, because some pods can run only on this node.
+//! Proves that the node works, uncordons it if Liftlock has cordoned it, and waits until its workloads
+//! have recovered. The wait comes last, because some pods can run only on this node.
 
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use liftlock_agent_host::{HostError, HostResult};
 use liftlock_proto::v1::DrainPhase;
 
 use crate::components::kubelet;
+use crate::node_proof;
 use crate::progress::api::retry_transient;
 use crate::progress::mark::Mark;
 use crate::workloads::displaced::Displaced;
@@ -52,6 +53,10 @@ async fn wait_for_probes_of_daemon_sets(cx: &Context) -> HostResult<()> {
 
 #[async_trait]
 impl StepRunner for RestoreSchedulability {
+    async fn recover(&self, cx: &Context) -> Result<(), StepFailure> {
+        Ok(node_proof::remove_leftover(cx).await?)
+    }
+
     /// A [`Mark`] records the recovery, because a pod that fails later does not undo it.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         if is_cordoned_by_liftlock(cx).await? {
@@ -70,6 +75,7 @@ impl StepRunner for RestoreSchedulability {
             Mark::remove(cx).await?;
         }
         if is_cordoned_by_liftlock(cx).await? {
+            node_proof::require(cx).await?;
             uncordon(cx).await?;
         }
         let displaced = Displaced::recorded(cx)?;
