@@ -120,7 +120,8 @@ pub(in crate::plan) static DRIFT: Gate = Gate {
 };
 
 /// Finds the kubelet settings that kubelet-config would replace, although they are a node's own. A value
-/// that all nodes of one version share is the cluster's earlier one: the operator has changed it in the `ConfigMap`.
+/// that all nodes of one minor version share is the cluster's earlier one: the operator has changed it in
+/// the `ConfigMap`.
 fn own_kubelet_settings(situation: &Situation<'_>) -> Vec<Finding> {
     let replaced = |edit: &&Edit| {
         edit.file == KUBELET_CONFIGURATION && edit.fate == Fate::Replaced && !edit.value.is_empty()
@@ -132,18 +133,18 @@ fn own_kubelet_settings(situation: &Situation<'_>) -> Vec<Finding> {
     let mut shared = BTreeMap::new();
     for (node, edits) in situation.nodes().filter_map(|node| Some((node, of(node)?))) {
         shared
-            .entry(node.kubelet_version())
+            .entry(node.kubelet_minor())
             .or_insert_with(|| edits.clone())
             .retain(|edit| edits.contains(edit));
     }
     let finding = |node: &Candidate<'_>| {
-        let (name, own) = (node.name, &of(node)? - shared.get(&node.kubelet_version())?);
+        let (name, own) = (node.name, &of(node)? - shared.get(&node.kubelet_minor())?);
         let own = own
             .iter()
             .map(|edit| format!("{} would become {}", edit.describe_current(), plain(&edit.instead)));
         let found = Finding::closed(format!(
             "the upgrade would replace settings of the kubelet on {name} by those of the ConfigMap kubelet-config: \
-             {}. Hint: To keep them, pass them as flags in /etc/default/kubelet or /etc/sysconfig/kubelet",
+             {}. Hint: To keep them, move them to the kubelet's flags in /etc/default/kubelet or /etc/sysconfig/kubelet",
             listed_if_any(own)?
         ));
         Some(found.on(name))
