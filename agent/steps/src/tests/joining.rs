@@ -170,7 +170,7 @@ fn placeholder_of_the_kubelets_package_is_no_trace_of_a_cluster() {
     let cx = leased.context(&leased.step("kubeadm-join"));
     for (name, is_trace) in [(".kubelet-keep", false), ("etcd.yaml", true)] {
         leased.meddle(|machine| {
-            machine.disk.put(format!("/etc/kubernetes/manifests/{name}").as_str(), "", 0o644)
+            machine.disk.put(format!("/etc/kubernetes/manifests/{name}").as_str(), "", 0o644);
         });
         assert_eq!(leased.twin.drive(has_cluster_files(&cx)).done().unwrap().unwrap(), is_trace);
     }
