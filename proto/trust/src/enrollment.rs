@@ -167,7 +167,11 @@ pub enum EnrollmentError {
     #[error("could not create a key and a certificate request. Cause: {0}")]
     Key(#[from] rcgen::Error),
     /// The coordinator does not answer, or TLS has failed.
-    #[error("could not connect to the coordinator at {coordinator}. Cause: {}", causes(source))]
+    #[error(
+        "could not connect to the coordinator at {coordinator}. Cause: {}{}",
+        causes(source),
+        firewall_hint(coordinator, source)
+    )]
     Connect {
         /// The coordinator's address.
         coordinator: CoordinatorUrl,
@@ -203,6 +207,18 @@ pub enum EnrollmentError {
         /// What is wrong with the coordinator's CA.
         cause: ForeignCa,
     },
+}
+
+/// A firewall with only the ports of Kubernetes open rejects Liftlock's. Empty if TLS was reached.
+fn firewall_hint(coordinator: &CoordinatorUrl, failure: &DialError) -> String {
+    if find_cause::<rustls::Error>(failure).is_some() {
+        return String::new();
+    }
+    format!(
+        ". Hint: Check that the coordinator runs, and that its firewall opens TCP port {0}. With firewalld, run \
+         `firewall-cmd --permanent --add-port={0}/tcp` and `firewall-cmd --reload` there",
+        coordinator.port()
+    )
 }
 
 /// How a client without a valid certificate recognises the coordinator.
@@ -334,5 +350,6 @@ mod tests {
         let coordinator = format!("https://{unused}").parse().unwrap();
         let error = enroll(&coordinator, &token, "cp1", &new_key().unwrap()).await.unwrap_err().to_string();
         assert!(error.contains(&format!("https://{unused}")) && error.contains("refused"), "{error}");
+        assert!(error.contains(&format!("--add-port={}/tcp", unused.port())), "{error}");
     }
 }
