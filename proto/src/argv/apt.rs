@@ -107,6 +107,47 @@ pub fn dpkg_query(pattern: &str) -> Argv {
     argv(&["dpkg-query", "--show", r"--showformat=${Package}\t${Version}\t${db:Status-Abbrev}\n", pattern])
 }
 
+/// `dpkg-query --listfiles`: prints the paths of an installed package.
+pub fn dpkg_list_files(package: &str) -> Argv {
+    argv(&["dpkg-query", "--listfiles", package])
+}
+
+/// `dpkg-query --status`: prints the fields of an installed package.
+pub fn dpkg_status(package: &str) -> Argv {
+    argv(&["dpkg-query", "--status", package])
+}
+
+/// `dpkg-query --control-path`: prints the paths of a package's scripts, such as `containerd.prerm`.
+pub fn dpkg_control_paths(package: &str) -> Argv {
+    argv(&["dpkg-query", "--control-path", package])
+}
+
+/// `md5sum`: prints the checksum by which dpkg recognises an edited configuration file.
+pub fn md5sum(file: &str) -> Argv {
+    argv(&["md5sum", "--", file])
+}
+
+/// `install --directory`: creates folders with the mode that dpkg demands, whatever the umask is.
+pub fn make_public_folders(folders: &[&str]) -> Argv {
+    [argv(&["install", "--directory", "--mode=0755", "--"]), argv(folders)].concat()
+}
+
+/// `cp --parents`: copies files with their owners and modes to the same paths below `folder`.
+pub fn copy_with_parents(files: &[&str], folder: &str) -> Argv {
+    let target = format!("--target-directory={folder}");
+    [argv(&["cp", "--no-dereference", "--preserve", "--parents", &target, "--"]), argv(files)].concat()
+}
+
+/// `cp`: copies one file with its mode.
+pub fn copy_file(from: &str, to: &str) -> Argv {
+    argv(&["cp", "--preserve=mode", "--", from, to])
+}
+
+/// `dpkg-deb --build`: makes a package from a folder. Higher compression would take minutes.
+pub fn dpkg_deb_build(folder: &str, package: &str) -> Argv {
+    argv(&["dpkg-deb", "-Zgzip", "-z1", "--build", folder, package])
+}
+
 /// `dpkg-deb --extract`: unpacks a package into a folder.
 pub fn dpkg_deb_extract(package: &str, folder: &str) -> Argv {
     argv(&["dpkg-deb", "--extract", package, folder])

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::manager::{APT_ARCHIVES, DOWNLOAD, Machine};
 use super::output::kubernetes_version;
+use super::repack::repack;
 use crate::system::scratch::{Folder, Scratch};
 
 const RECORD: &str = "kept.json";
@@ -122,16 +123,31 @@ impl Earlier<'_> {
         let ended = self.0.commands.run_undisturbing(&unit, &save, DOWNLOAD, lines).await;
         let found = match ended {
             Ok(()) => self.0.files.files_below(folder).await?.first().map(|file| folder.join(file)),
-            Err(_) => self.in_apts_cache(name, version).await?,
+            Err(_) if rpm.is_some() => None,
+            Err(_) => match self.in_apts_cache(name, version).await? {
+                None => self.repacked(name, version, into, lines).await,
+                cached => cached,
+            },
         };
         let cause = ended.map_or_else(|error| error.to_string(), |()| "the download has left no file".into());
         found.ok_or_else(|| HostError::Malformed {
             what: format!("cannot keep {name} {version} for the way back"),
-            why: format!(
-                "{cause}. Hint: Add a repository that has this build. Hint: With apt, you can instead run \
-                 `dpkg-repack {name}` in {APT_ARCHIVES}"
-            ),
+            why: format!("{cause}. Hint: Add a repository that has this build"),
         })
+    }
+
+    async fn repacked(
+        &self,
+        name: &str,
+        version: &str,
+        into: &Scratch,
+        lines: &dyn Lines,
+    ) -> Option<Utf8PathBuf> {
+        lines.line(&format!("rebuilding the package {name} from its installed files"));
+        repack(self.0, (name, version), into, lines)
+            .await
+            .inspect_err(|error| lines.line(&error.to_string()))
+            .ok()
     }
 
     /// Debian's repositories drop a build as soon as it has a successor, but apt's cache may have it.

@@ -18,6 +18,7 @@ mod output;
 mod plain;
 #[cfg(test)]
 mod power_cut_tests;
+mod repack;
 mod rpm;
 mod system;
 mod system_update;
