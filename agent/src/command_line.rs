@@ -63,7 +63,11 @@ pub enum Verb {
         servers: Vec<SocketAddr>,
     },
     /// Runs the programs of a rehearsal. The agent starts this process in a sealed systemd unit.
-    Sandbox,
+    Sandbox {
+        /// The folder with the named pipes to the agent.
+        #[arg(value_name = "DIR")]
+        pipes: Utf8PathBuf,
+    },
     /// Enrols this node: exchanges a one-time join token for the certificate with which the agent
     /// connects to the coordinator. Replaces an earlier certificate.
     Enroll(NodeArgs),

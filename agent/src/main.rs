@@ -59,7 +59,7 @@ fn main() -> ExitCode {
         Verb::Detour { cut, servers } => with_runtime(async {
             detour_process::run(servers, cut).await.context("cannot pass clients to other control planes")
         }),
-        Verb::Sandbox => sandbox::process::run(),
+        Verb::Sandbox { pipes } => sandbox::process::run(&pipes),
         Verb::Enroll(args) => with_runtime(enroll(args)),
         Verb::Join(args) => with_runtime(join(args)),
         Verb::Facts(args) => with_runtime(facts(args)),

@@ -31,18 +31,21 @@ const SEAL: [&str; 10] = [
 /// The sandbox yields to everything else on the node, and has nothing to save when it is stopped.
 const YIELDING: [&str; 4] = ["Nice=10", "OOMScoreAdjust=1000", "MemorySwapMax=0", "KillSignal=SIGKILL"];
 
-/// `systemd-run`: starts `AGENT sandbox` with the caller's standard streams. `path` is its `PATH`.
-pub fn systemd_run_sandbox(agent: &str, path: &str, memory_bytes: u64, time: Duration) -> Argv {
+/// `systemd-run`: runs `AGENT sandbox PIPES`, and ends with it. `path` is its `PATH`.
+///
+/// The process opens its pipes by name. `--pipe` would send them through D-Bus, which an enforcing
+/// security policy forbids, as on Fedora.
+pub fn systemd_run_sandbox(agent: &str, pipes: &str, path: &str, memory_bytes: u64, time: Duration) -> Argv {
     let limits = [
         format!("MemoryMax={memory_bytes}"),
         format!("TemporaryFileSystem={SANDBOX_FOLDER}:size={memory_bytes},mode=0700"),
         format!("RuntimeMaxSec={}", time.as_secs()),
     ];
     let properties = SEAL.into_iter().chain(YIELDING).chain(limits.iter().map(String::as_str));
-    let mut run = argv(&["systemd-run", "--pipe", "--quiet", "--collect", "--no-ask-password"]);
+    let mut run = argv(&["systemd-run", "--wait", "--quiet", "--collect", "--no-ask-password"]);
     run.extend([format!("--unit={SANDBOX_UNIT}"), format!("--setenv=PATH={path}")]);
     run.extend(properties.map(|property| format!("--property={property}")));
-    [run, argv(&["--", agent, "sandbox"])].concat()
+    [run, argv(&["--", agent, "sandbox", pipes])].concat()
 }
 
 /// `systemctl stop`: ends the sandbox and everything in it. Fails if there is none.

@@ -6,8 +6,8 @@
 //! | `process` | the unit's main process, which carries the requests out |
 //! | `container` | puts an image and its mounts together |
 //!
-//! The requests go through the process's standard input. When the agent ends, this input ends, and
-//! so does the process. systemd then kills the programs, and the kernel drops the files.
+//! The requests go through a named pipe. When the agent ends, this pipe ends, and so does the process.
+//! systemd then kills the programs, and the kernel drops the files.
 
 mod container;
 mod outside;
@@ -17,6 +17,10 @@ use camino::Utf8PathBuf;
 use liftlock_agent_host::sandbox::{Process, Program};
 pub use outside::RealSandboxes;
 use serde::{Deserialize, Serialize};
+
+/// The names of the two pipes in their folder.
+const REQUESTS: &str = "requests";
+const ANSWERS: &str = "answers";
 
 /// One line of JSON. The answer is one line too: a `Result` whose error is a text.
 #[derive(Debug, Serialize, Deserialize)]

@@ -10,16 +10,20 @@ use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_agent_host::sandbox::{Denial, Exit, Process, Program, Sandbox, Sandboxes};
 use liftlock_agent_host::{HostError, HostResult, Layout};
 use liftlock_proto::argv;
+use nix::sys::stat::Mode;
+use nix::unistd::mkfifo;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::process::{Child, ChildStdin, ChildStdout};
+use tokio::net::unix::pipe;
+use tokio::process::{Child, Command};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
-use super::Request;
+use super::{ANSWERS, REQUESTS, Request};
 use crate::runtime::RealRuntime;
 use crate::system::programs::{Programs, not_started};
+use crate::system::scratch::Scratch;
 
 /// The time limit for `systemctl` and `ctr`, and for each request to the sandbox.
 const LIMIT: Duration = Duration::from_mins(1);
@@ -30,6 +34,8 @@ pub struct RealSandboxes {
     programs: Programs,
     path: String,
     kubeconfig: Utf8PathBuf,
+    /// The folder for the pipes.
+    pipes: Utf8PathBuf,
     runtime: Arc<RealRuntime>,
     turn: Arc<Mutex<()>>,
 }
@@ -41,6 +47,7 @@ impl RealSandboxes {
             programs: Programs::new(layout, path.to_vec()),
             path: path.iter().map(|folder| folder.as_str()).collect::<Vec<_>>().join(":"),
             kubeconfig: layout.admin_kubeconfig(),
+            pipes: layout.state_dir.join("sandbox"),
             runtime,
             turn: Arc::default(),
         }
@@ -90,13 +97,12 @@ impl Sandboxes for RealSandboxes {
         // The previous sandbox may still be ending. The command fails if it is gone.
         drop(self.programs.output(&argv::systemctl_stop_sandbox(), LIMIT).await);
         let agent = std::env::current_exe().unwrap_or_else(|_| "liftlock-agent".into());
-        let argv = argv::systemd_run_sandbox(&agent.to_string_lossy(), &self.path, memory_bytes, time);
-        let mut command = self.programs.command(&argv)?;
-        let started = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-        let mut run = started.map_err(|error| not_started(&argv, &error.to_string()))?;
-        let (requests, answers) =
-            run.stdin.take().zip(run.stdout.take()).ok_or_else(|| not_started(&argv, "it has no pipes"))?;
-        let pipes = Mutex::new(Pipes { run, requests, answers: BufReader::new(answers) });
+        // The folder lasts only until the first answer, so that no program in the sandbox finds the pipes.
+        let folder = Scratch::new(self.pipes.clone())?;
+        let (agent, pipes) = (agent.to_string_lossy(), folder.path().as_str());
+        let argv = argv::systemd_run_sandbox(&agent, pipes, &self.path, memory_bytes, time);
+        let pipes = Pipes::to(self.programs.command(&argv)?, folder.path());
+        let pipes = Mutex::new(pipes.map_err(|error| not_started(&argv, &error.to_string()))?);
         let sandbox = RealSandbox { of: self.clone(), pipes, _turn: turn };
         sandbox.ask::<()>(&Request::Ping, &[]).await?;
         Ok(Box::new(sandbox))
@@ -112,16 +118,46 @@ struct RealSandbox {
 struct Pipes {
     /// `systemd-run`, which ends with the unit.
     run: Child,
-    requests: ChildStdin,
-    answers: BufReader<ChildStdout>,
+    requests: pipe::Sender,
+    answers: BufReader<pipe::Receiver>,
+    /// Whether a request has timed out. Its answer must not be taken for the answer to the next one.
+    is_late: bool,
 }
 
 impl Pipes {
+    /// Creates the pipes in `folder`, and starts the unit. The agent holds both ends of each pipe, because
+    /// the unit opens its own later.
+    fn to(mut run: Command, folder: &Utf8Path) -> io::Result<Self> {
+        let (requests, answers) = (folder.join(REQUESTS), folder.join(ANSWERS));
+        for path in [&requests, &answers] {
+            mkfifo(path.as_str(), Mode::S_IRUSR | Mode::S_IWUSR)?;
+        }
+        let mut both_ends = pipe::OpenOptions::new();
+        both_ends.read_write(true);
+        Ok(Self {
+            requests: both_ends.open_sender(requests)?,
+            answers: BufReader::new(both_ends.open_receiver(answers)?),
+            run: run.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?,
+            is_late: false,
+        })
+    }
+
     async fn exchange<T: DeserializeOwned>(&mut self, request: &Request, bytes: &[u8]) -> io::Result<T> {
+        if self.is_late {
+            return Err(io::Error::other("it was stopped, because it had not answered in time"));
+        }
         let line = serde_json::to_string(request)? + "\n";
         let mut answer = String::new();
-        let sent = self.requests.write_all(&[line.as_bytes(), bytes].concat()).await;
-        if sent.is_err() || self.answers.read_line(&mut answer).await? == 0 {
+        let exchange = async {
+            self.requests.write_all(&[line.as_bytes(), bytes].concat()).await?;
+            self.answers.read_line(&mut answer).await
+        };
+        let is_answered = tokio::select! {
+            biased;
+            read = exchange => read.is_ok(),
+            _ = self.run.wait() => false,
+        };
+        if !is_answered {
             return Err(io::Error::other(self.last_words().await));
         }
         serde_json::from_str::<Result<T, String>>(&answer)?.map_err(io::Error::other)
@@ -149,9 +185,8 @@ impl RealSandbox {
         let answer = match answer {
             Ok(answer) => answer,
             Err(elapsed) => {
-                // A late answer must not be taken for the answer to the next request.
                 drop(self.of.programs.output(&argv::systemctl_stop_sandbox(), LIMIT).await);
-                drop(pipes.answers.read_to_end(&mut Vec::new()).await);
+                pipes.is_late = true;
                 Err(elapsed.into())
             }
         };

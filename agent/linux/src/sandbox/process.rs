@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, BufRead, Read, Seek, SeekFrom, Write};
+use std::io::{self, BufRead, BufReader, LineWriter, Read, Seek, SeekFrom, Write};
 use std::os::unix::net::UnixDatagram;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, Receiver};
@@ -14,25 +14,34 @@ use anyhow::{Context as _, Result, bail, ensure};
 use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_agent_host::sandbox::{Exit, Process, Program};
 use liftlock_proto::argv::{self, SANDBOX_FOLDER};
-use rustix::fs::{StatVfsMountFlags, statvfs};
+use rustix::fs::{Mode, OFlags, StatVfsMountFlags, fcntl_setfl, statvfs};
 use serde_json::{Value, json};
 use tokio::runtime::{Builder, Runtime};
 
-use super::{Request, container};
+use super::{ANSWERS, REQUESTS, Request, container};
 use crate::kube::Probe;
 use crate::system::programs::PATH;
 
 /// How many bytes of the start and of the end of a program's output the agent gets.
 const OUTPUT_BYTES: u64 = 32 << 10;
 
-/// Answers requests until the standard input ends. Refuses all of them unless it is sealed off.
-pub fn run() -> Result<()> {
-    check_seal().context("only the agent can start this process, in a sealed unit")?;
+/// Answers the requests in the folder `pipes` until the agent closes them. Refuses all of them unless it
+/// is sealed off.
+pub fn run(pipes: &Utf8Path) -> Result<()> {
+    let (input, mut output) = open(&pipes.join(REQUESTS), OFlags::RDONLY)
+        .and_then(|input| Ok((input, open(&pipes.join(ANSWERS), OFlags::WRONLY)?)))
+        .context("only the agent can start this process")?;
+    if let Err(error) = check_seal().context("the sandbox is not sealed off") {
+        writeln!(output, "{}", json!(Err::<(), _>(format!("{error:#}"))))?;
+        return Err(error);
+    }
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let (requests, inbox) = mpsc::channel();
     // A request to a server can hang. This thread must still notice at once that the agent has ended.
-    thread::spawn(move || Inside { runtime, children: Vec::new(), probes: BTreeMap::new() }.serve(&inbox));
-    let mut input = io::stdin().lock();
+    thread::spawn(move || {
+        Inside { runtime, children: Vec::new(), probes: BTreeMap::new() }.serve(&inbox, output)
+    });
+    let mut input = BufReader::new(input);
     loop {
         let (mut line, mut bytes) = (String::new(), Vec::new());
         if input.read_line(&mut line)? == 0 {
@@ -44,6 +53,13 @@ pub fn run() -> Result<()> {
         }
         requests.send((request, bytes)).ok().context("the agent takes no more answers")?;
     }
+}
+
+/// Opens one end of a named pipe. Does not wait for the other end, because the agent may be gone.
+fn open(pipe: &Utf8Path, end: OFlags) -> io::Result<File> {
+    let pipe = rustix::fs::open(pipe.as_str(), end | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?;
+    fcntl_setfl(&pipe, OFlags::empty())?;
+    Ok(pipe.into())
 }
 
 /// systemd starts a unit also if the kernel lacks what one of its restrictions needs.
@@ -70,10 +86,11 @@ struct Inside {
 
 impl Inside {
     /// Each request comes with the bytes that have followed it.
-    fn serve(mut self, inbox: &Receiver<(Request, Vec<u8>)>) -> io::Result<()> {
+    fn serve(mut self, inbox: &Receiver<(Request, Vec<u8>)>, output: File) -> io::Result<()> {
+        let mut output = LineWriter::new(output);
         for (request, bytes) in inbox {
             let answer = self.answer(request, &bytes);
-            writeln!(io::stdout(), "{}", json!(answer.map_err(|error| format!("{error:#}"))))?;
+            writeln!(output, "{}", json!(answer.map_err(|error| format!("{error:#}"))))?;
         }
         Ok(())
     }
@@ -175,10 +192,32 @@ mod tests {
     use super::*;
     use crate::testing::NodeFolder;
 
+    fn pipe(folder: &NodeFolder, name: &str) -> Utf8PathBuf {
+        let path = folder.layout.root.join(name);
+        nix::unistd::mkfifo(path.as_str(), nix::sys::stat::Mode::S_IRWXU).unwrap();
+        path
+    }
+
+    #[test]
+    fn process_does_not_wait_for_an_agent_that_has_ended() {
+        let folder = NodeFolder::new();
+        pipe(&folder, REQUESTS);
+        pipe(&folder, ANSWERS);
+        assert_eq!(
+            run(&folder.layout.root).unwrap_err().to_string(),
+            "only the agent can start this process"
+        );
+    }
+
     // Invariant: REHEARSE-1
     #[test]
     fn process_outside_a_sealed_unit_is_refused() {
-        assert_eq!(check_seal().unwrap_err().to_string(), "Unix sockets can be opened");
+        let folder = NodeFolder::new();
+        let [_requests, answers] =
+            [REQUESTS, ANSWERS].map(|name| open(&pipe(&folder, name), OFlags::RDWR).unwrap());
+        run(&folder.layout.root).unwrap_err();
+        let answer = BufReader::new(answers).lines().next().unwrap().unwrap();
+        assert_eq!(answer, r#"{"Err":"the sandbox is not sealed off: Unix sockets can be opened"}"#);
     }
 
     #[test]
