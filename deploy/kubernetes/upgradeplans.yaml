@@ -379,6 +379,7 @@ spec:
                     items:
                       description: The name of a gate that an operator may accept.
                       enum:
+                      - package-locked
                       - api-server-unready
                       - external-etcd
                       - etcd-learner

@@ -61,6 +61,9 @@ pub enum Step {
     },
     /// Saves a verified snapshot of etcd in the node's backup folder.
     EtcdSnapshot {},
+    /// Takes the place of the last two steps if etcd is external. No member of such an etcd restarts
+    /// in an upgrade, so any number of members will do.
+    ExternalEtcdSnapshot {},
     /// Saves manifests, pki, kubeconfigs, kubelet files, `ConfigMap`s and package versions in the
     /// backup folder.
     BackUpNode {
@@ -307,6 +310,7 @@ impl Step {
             Self::MeasureSpace { .. } => "measure-space",
             Self::EtcdQuorumGate { .. } => "etcd-quorum-gate",
             Self::EtcdSnapshot {} => "etcd-snapshot",
+            Self::ExternalEtcdSnapshot {} => "external-etcd-snapshot",
             Self::BackUpNode { .. } => "back-up-node",
             Self::SealProtectedPaths {} => "seal-protected-paths",
             Self::SwitchRepository { .. } => "switch-repository",
@@ -375,6 +379,7 @@ impl Step {
             | Self::MeasureSpace { .. }
             | Self::EtcdQuorumGate { .. }
             | Self::EtcdSnapshot {}
+            | Self::ExternalEtcdSnapshot {}
             | Self::BackUpNode { .. }
             | Self::SealProtectedPaths {}
             | Self::VerifyControlPlane { .. }
@@ -430,6 +435,7 @@ same_steps! {
     MeasureSpace { role }
     EtcdQuorumGate { allow_api_outage }
     EtcdSnapshot {}
+    ExternalEtcdSnapshot {}
     BackUpNode { role }
     SealProtectedPaths {}
     SwitchRepository { version }

@@ -14,8 +14,13 @@ use crate::lease::Permit;
 /// new connections then reach this node's server again.
 #[async_trait]
 pub trait Detour: Send + Sync {
+    /// Whether the node has the programs that a detour needs.
+    fn is_possible(&self) -> bool;
     /// Whether new connections take the detour.
     async fn is_open(&self, around: Around) -> bool;
+    /// Whether the detour has closed itself, because other machines could not connect to it. Stays true
+    /// until [`Self::close`].
+    async fn is_unreachable(&self, around: Around) -> bool;
     /// Opens the detour for new connections. Open connections stay with this node's server.
     async fn open(&self, permit: &Permit, around: Around, route: &Route) -> HostResult<()>;
     /// Closes the detour, and removes what an earlier agent process has left of one. Needs no

@@ -9,7 +9,8 @@ use liftlock_proto::v1::EtcdMemberEntry;
 use crate::lease::Permit;
 use crate::{ChunkSink, HostResult};
 
-/// etcd's own API.
+/// etcd's own API. If etcd is external, any working member takes the place of this node's in `head`,
+/// `keys`, `members`, `alarms` and `snapshot`, and the other methods fail.
 #[async_trait]
 pub trait Etcd: Send + Sync {
     /// The version and revision of the etcd member on this node.
@@ -52,7 +53,7 @@ pub struct EtcdMember {
     pub peer_urls: Vec<String>,
     /// Whether the member is a learner, which has no vote yet.
     pub learner: bool,
-    /// Whether the member runs on this node.
+    /// Whether this is the member that kubeadm runs on this node.
     pub local: bool,
     /// The etcd member's status, or the reason why the member did not answer.
     pub status: Result<EtcdStatus, String>,

@@ -4,14 +4,17 @@
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
+use std::pin::pin;
 use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use socket2::{SockRef, TcpKeepalive};
+use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+
+use crate::half_open;
 
 /// How long a server may take to accept a connection. This allows for one lost packet.
 const CONNECT: Duration = Duration::from_secs(2);
@@ -29,17 +32,29 @@ pub async fn run(servers: Vec<SocketAddr>, cut: bool) -> io::Result<()> {
     listener.local_addr().map_err(|_| io::Error::other("only the agent can start this process"))?;
     listener.set_nonblocking(true)?;
     lifeline.set_nonblocking(true)?;
-    serve(listener.try_into()?, lifeline.try_into()?, servers, cut).await
+    // All API servers have the same port. The detour around etcd serves only this machine.
+    let watched = servers.first().copied().filter(|_| !cut);
+    let stuck = async {
+        match watched {
+            Some(server) => half_open::is_stuck(server).await,
+            None => std::future::pending().await,
+        }
+    };
+    serve(listener.try_into()?, lifeline.try_into()?, servers, cut, stuck).await
 }
 
 /// Stops listening as soon as it cannot help, because this node's own server may still answer.
+///
+/// `stuck` ends if another machine cannot connect. Unless one has connected before, the process then
+/// leaves a second byte in the lifeline.
 async fn serve(
     listener: TcpListener,
     mut lifeline: UnixStream,
     mut servers: Vec<SocketAddr>,
     cut: bool,
+    stuck: impl Future<Output = ()>,
 ) -> io::Result<()> {
-    let mut connections = JoinSet::new();
+    let (mut connections, mut stuck, mut serves_others) = (JoinSet::new(), pin!(stuck), false);
     lifeline.write_u8(1).await?;
     let ended = loop {
         tokio::select! {
@@ -50,7 +65,8 @@ async fn serve(
                 }
             }
             accepted = listener.accept() => match accepted {
-                Ok((client, _)) => {
+                Ok((client, from)) => {
+                    serves_others = serves_others || is_another_machine(from);
                     connections.spawn(pass_on(client, servers.clone()));
                     let next = servers.len().min(1);
                     servers.rotate_left(next);
@@ -59,6 +75,9 @@ async fn serve(
                 Err(error) => break Err(error),
             },
             _ = lifeline.read_u8() => break Ok(()),
+            () = &mut stuck, if !serves_others => {
+                break lifeline.write_u8(1).await.and(Err(io::Error::other("other machines cannot connect")));
+            }
         }
     };
     // Dropping the sockets would not close them, because they are also the standard streams.
@@ -69,6 +88,15 @@ async fn serve(
     }
     while connections.join_next().await.is_some() {}
     ended
+}
+
+/// Asks the routing table, and sends nothing. The way to an own address starts at that address.
+fn is_another_machine(client: SocketAddr) -> bool {
+    let source = Socket::new(Domain::for_address(client), Type::DGRAM, None).and_then(|socket| {
+        socket.connect(&client.into())?;
+        socket.local_addr()
+    });
+    source.ok().and_then(|source| source.as_socket()).is_some_and(|source| source.ip() != client.ip())
 }
 
 /// Connects the client to the first server that accepts. Fails only if none does.
@@ -110,8 +138,16 @@ mod tests {
         servers: Vec<SocketAddr>,
         cut: bool,
     ) -> (SocketAddr, UnixStream, JoinHandle<io::Result<()>>) {
+        watched_detour(servers, cut, std::future::pending()).await
+    }
+
+    async fn watched_detour(
+        servers: Vec<SocketAddr>,
+        cut: bool,
+        stuck: impl Future<Output = ()> + Send + 'static,
+    ) -> (SocketAddr, UnixStream, JoinHandle<io::Result<()>>) {
         let ((socket, address), (mut lifeline, theirs)) = (port(), UnixStream::pair().unwrap());
-        let process = tokio::spawn(serve(socket.listen(8).unwrap(), theirs, servers, cut));
+        let process = tokio::spawn(serve(socket.listen(8).unwrap(), theirs, servers, cut, stuck));
         lifeline.read_u8().await.unwrap();
         (address, lifeline, process)
     }
@@ -145,6 +181,28 @@ mod tests {
         lifeline.shutdown().await.unwrap();
         client.read_u8().await.unwrap_err();
         process.await.unwrap().unwrap();
+    }
+
+    // Invariant: API-2
+    #[tokio::test]
+    async fn stuck_handshake_closes_only_a_detour_that_has_served_no_other_machine() {
+        for (from, closes) in [([127, 0, 0, 1], true), ([127, 0, 0, 2], false)] {
+            let ((server, alive), (get_stuck, stuck)) = (port(), tokio::sync::oneshot::channel());
+            let server = server.listen(8).unwrap();
+            let (address, mut lifeline, process) =
+                watched_detour(vec![alive], false, async { stuck.await.unwrap() }).await;
+            let client = TcpSocket::new_v4().unwrap();
+            client.bind((from, 0).into()).unwrap();
+            drop((client.connect(address).await.unwrap(), server.accept().await.unwrap()));
+            get_stuck.send(()).unwrap();
+            if closes {
+                assert_eq!(lifeline.read_u8().await.unwrap(), 1);
+            } else {
+                drop((TcpStream::connect(address).await.unwrap(), server.accept().await.unwrap()));
+                lifeline.shutdown().await.unwrap();
+            }
+            assert_eq!(process.await.unwrap().is_err(), closes);
+        }
     }
 
     // Invariant: API-2

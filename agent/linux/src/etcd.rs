@@ -1,5 +1,5 @@
-//! The client for etcd's own API. It supports kubeadm's stacked etcd: one member on each control
-//! plane, with mutual TLS.
+//! The client for etcd's own API. kubeadm's stacked etcd has one member on each control plane, with
+//! mutual TLS. An external etcd is only read, with the certificate of the node's API server.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use camino::Utf8Path;
 use futures::future::join_all;
 use hyper_util::rt::TokioIo;
 use liftlock_agent_host::lease::Permit;
@@ -14,6 +15,7 @@ use liftlock_agent_host::{
     ChunkSink, Etcd, EtcdHead, EtcdMember, EtcdStatus, EtcdValue, Files, HostError, HostResult, Layout,
 };
 use liftlock_agent_node::control_plane_folders;
+use liftlock_agent_node::etcd::external::ExternalEtcd;
 use liftlock_agent_node::etcd::manifest::{self, client_url, stacked};
 use liftlock_agent_node::static_pod::StaticPod;
 use liftlock_proto::argv::NO_DETOUR;
@@ -50,10 +52,13 @@ pub struct RealEtcd {
     endpoint: Option<String>,
 }
 
-/// A connection to the etcd member on this node.
-struct Local {
+/// A connection to one member of etcd.
+struct Connection {
     endpoint: String,
     channel: Channel,
+    tls: ClientTlsConfig,
+    /// The URLs in the API server's manifest, if etcd is external.
+    external: Option<Vec<String>>,
     /// The prefix for error messages about this connection, such as `cannot take a snapshot of
     /// etcd`.
     what: &'static str,
@@ -106,40 +111,65 @@ impl RealEtcd {
             .identity(Identity::from_pem(certificate, key)))
     }
 
-    async fn local(&self, what: &'static str) -> HostResult<Local> {
-        self.refuse_external().await?;
+    /// Connects to the member on this node. Refuses one that the API server does not use, because its
+    /// health and its snapshot would say nothing about the cluster.
+    async fn local(&self, what: &'static str) -> HostResult<Connection> {
+        // The manifest may be missing because kubeadm was interrupted while it replaced it.
+        if let Some(pod) = StaticPod::read(self.files.as_ref(), &self.layout, "kube-apiserver").await?
+            && let servers = pod.required("etcd-servers")?
+            && !stacked(servers, pod.flag("advertise-address"))
+        {
+            let why = format!("the API server uses an external etcd ({servers})");
+            return Err(HostError::Malformed { what: what.to_owned(), why });
+        }
         let (endpoint, tls) = (self.endpoint().await?, self.tls().await?);
-        match connect(&endpoint, tls).await {
-            Ok(channel) => Ok(Local { endpoint, channel, what }),
+        match connect(&endpoint, tls.clone()).await {
+            Ok(channel) => Ok(Connection { endpoint, channel, tls, external: None, what }),
             Err(why) => Err(error(what, endpoint, why)),
         }
     }
 
-    /// Refuses an external etcd. kubeadm does not upgrade it, and Liftlock does not back it up.
-    async fn refuse_external(&self) -> HostResult<()> {
-        let path = self.layout.manifests().join("kube-apiserver.yaml");
-        // The API server's manifest may be missing because kubeadm was interrupted while replacing
-        // it. This is not an error: the next request to the local etcd member will show whether
-        // this node runs etcd.
-        let Some(manifest) = self.files.read(&path).await? else {
-            return Ok(());
+    /// Connects to the member on this node, or to the first member of an external etcd that has a leader.
+    async fn any(&self, what: &'static str) -> HostResult<Connection> {
+        let Some(external) = ExternalEtcd::find(self.files.as_ref(), &self.layout).await? else {
+            return self.local(what).await;
         };
-        let pod = StaticPod::parse("kube-apiserver", &manifest)?;
-        let servers = pod.required("etcd-servers")?;
-        if stacked(servers, pod.flag("advertise-address")) {
-            return Ok(());
+        let tls = self.tls_of(&external).await?;
+        let mut failure = error(what, String::new(), "the API server's manifest names no member".to_owned());
+        for endpoint in self.endpoint.clone().map_or_else(|| external.urls.clone(), |endpoint| vec![endpoint])
+        {
+            let channel = connect(&endpoint, tls.clone()).await;
+            let why = match (status(channel.clone()).await, channel) {
+                (Ok(status), Ok(channel)) if status.leader != 0 => {
+                    return Ok(Connection { endpoint, channel, tls, external: Some(external.urls), what });
+                }
+                (Ok(_), _) => "the member reports no leader".to_owned(),
+                (Err(why), _) => why,
+            };
+            failure = error(what, endpoint, why);
         }
-        Err(HostError::Malformed {
-            what: "Liftlock cannot check or back up this cluster's etcd".to_owned(),
-            why: format!(
-                "{path} points the API server to an external etcd ({servers}). Hint: Take a snapshot of \
-                 this etcd yourself"
-            ),
-        })
+        Err(failure)
+    }
+
+    async fn tls_of(&self, external: &ExternalEtcd) -> HostResult<ClientTlsConfig> {
+        let read = async |path: &Utf8Path| {
+            self.files.read(&self.layout.at(path.as_str())).await?.ok_or_else(|| HostError::Malformed {
+                what: "the agent cannot connect to the external etcd".to_owned(),
+                why: format!("the API server's manifest names the file {path}, which is missing"),
+            })
+        };
+        let mut tls = ClientTlsConfig::new();
+        if let Some(ca) = &external.ca {
+            tls = tls.ca_certificate(Certificate::from_pem(read(ca).await?));
+        }
+        if let Some((certificate, key)) = &external.identity {
+            tls = tls.identity(Identity::from_pem(read(certificate).await?, read(key).await?));
+        }
+        Ok(tls)
     }
 }
 
-impl Local {
+impl Connection {
     async fn list(&self) -> HostResult<MemberListResponse> {
         // Since etcd 3.5, this request is linearizable, so a member without quorum cannot answer
         // it. In earlier releases, a member answers with the list that it knows locally.
@@ -147,6 +177,31 @@ impl Local {
         let mut client = ClusterClient::new(self.channel.clone());
         let listed = call_with_timeout(REQUEST_TIMEOUT, client.member_list(request)).await;
         listed.map_err(|why| error("cannot list etcd's members", self.endpoint.clone(), why))
+    }
+
+    /// Asks another member. The URL that an external member advertises may be unreachable from here, or
+    /// lead to another member, as `localhost` does. So the API server's URLs are tried too.
+    async fn status_of(&self, member: &Member) -> Result<StatusResponse, String> {
+        let Some(own) = member.client_urls.first() else {
+            return Err("the member has not started yet (it has no client URL)".to_owned());
+        };
+        let ask = async |url: &String| status(connect(url, self.tls.clone()).await).await;
+        let answer = ask(own).await;
+        let Some(urls) = &self.external else { return answer };
+        let is_its = |status: &StatusResponse| {
+            status.header.as_ref().is_some_and(|header| header.member_id == member.id)
+        };
+        let why = match answer {
+            Ok(status) if is_its(&status) => return Ok(status),
+            Ok(_) => format!("another member answers at {own}"),
+            Err(why) => why,
+        };
+        for url in urls.iter().filter(|url| *url != own && **url != self.endpoint) {
+            if let Some(status) = ask(url).await.ok().filter(is_its) {
+                return Ok(status);
+            }
+        }
+        Err(why)
     }
 
     async fn within<T>(
@@ -157,7 +212,11 @@ impl Local {
         call_with_timeout(limit, call).await.map_err(|why| self.error(why))
     }
 
-    fn error(&self, why: String) -> HostError {
+    fn error(&self, mut why: String) -> HostError {
+        // With etcd's own authentication on, the API server's user may lack the role `root`.
+        if self.external.is_some() {
+            why.push_str(". Hint: To look after this etcd yourself, plan with `--accept external-etcd`");
+        }
         error(self.what, self.endpoint.clone(), why)
     }
 }
@@ -169,7 +228,7 @@ fn error(what: &str, endpoint: String, why: String) -> HostError {
 #[async_trait]
 impl Etcd for RealEtcd {
     async fn head(&self) -> HostResult<EtcdHead> {
-        let etcd = self.local("cannot read the revision of this node's etcd").await?;
+        let etcd = self.any("cannot read the revision of this node's etcd").await?;
         let mut client = MaintenanceClient::new(etcd.channel.clone());
         let status = etcd.within(REQUEST_TIMEOUT, client.status(StatusRequest {})).await?;
         let revision = status.header.and_then(|header| u64::try_from(header.revision).ok());
@@ -177,7 +236,7 @@ impl Etcd for RealEtcd {
     }
 
     async fn keys(&self, revision: u64) -> HostResult<u64> {
-        let etcd = self.local("cannot count the keys of this node's etcd").await?;
+        let etcd = self.any("cannot count the keys of this node's etcd").await?;
         let mut client = KvClient::new(etcd.channel.clone());
         // For etcd, the range from `\0` to `\0` means all keys. With `serializable`, this member
         // answers without asking the other members.
@@ -210,22 +269,17 @@ impl Etcd for RealEtcd {
     }
 
     async fn members(&self) -> HostResult<Vec<EtcdMember>> {
-        let etcd = self.local("cannot reach this node's etcd").await?;
-        let (list, channel) = (etcd.list().await?, etcd.channel);
-        let local = list.header.unwrap_or_default().member_id;
-        let tls = self.tls().await?;
-        let asked = list.members.into_iter().map(|member| {
-            let (channel, tls) = (channel.clone(), tls.clone());
-            async move {
-                let status = if member.id == local {
-                    status(Ok(channel)).await
-                } else if let Some(url) = member.client_urls.first() {
-                    status(connect(url, tls).await).await
-                } else {
-                    Err("the member has not started yet (it has no client URL)".to_owned())
-                };
-                to_etcd_member(member, local, status)
-            }
+        let etcd = self.any("cannot reach this node's etcd").await?;
+        let list = etcd.list().await?;
+        let connected = list.header.unwrap_or_default().member_id;
+        let local = etcd.external.is_none().then_some(connected);
+        let asked = list.members.into_iter().map(|member| async {
+            let status = if member.id == connected {
+                status(Ok(etcd.channel.clone())).await
+            } else {
+                etcd.status_of(&member).await
+            };
+            to_etcd_member(member, local, status)
         });
         Ok(join_all(asked).await)
     }
@@ -246,7 +300,7 @@ impl Etcd for RealEtcd {
     }
 
     async fn alarms(&self) -> HostResult<Vec<String>> {
-        let etcd = self.local("cannot read etcd's alarms").await?;
+        let etcd = self.any("cannot read etcd's alarms").await?;
         let request = AlarmRequest { action: AlarmAction::Get.into(), ..AlarmRequest::default() };
         let mut client = MaintenanceClient::new(etcd.channel.clone());
         let alarms = etcd.within(REQUEST_TIMEOUT, client.alarm(request)).await?.alarms;
@@ -296,7 +350,7 @@ impl Etcd for RealEtcd {
     }
 
     async fn snapshot(&self, sink: &mut dyn ChunkSink) -> HostResult<()> {
-        let etcd = self.local("cannot take a snapshot of etcd").await?;
+        let etcd = self.any("cannot take a snapshot of etcd").await?;
         let mut client = MaintenanceClient::new(etcd.channel.clone());
         let mut chunks = etcd.within(REQUEST_TIMEOUT, client.snapshot(SnapshotRequest {})).await?;
         loop {
@@ -314,7 +368,8 @@ impl Etcd for RealEtcd {
 
 async fn connect(url: &str, tls: ClientTlsConfig) -> Result<Channel, String> {
     let endpoint = Endpoint::from_shared(url.to_owned()).map_err(|error| causes(&error))?;
-    let endpoint = endpoint.tls_config(tls).map_err(|error| causes(&error))?.connect_timeout(STATUS_TIMEOUT);
+    let endpoint = if url.starts_with("http://") { Ok(endpoint) } else { endpoint.tls_config(tls) };
+    let endpoint = endpoint.map_err(|error| causes(&error))?.connect_timeout(STATUS_TIMEOUT);
     endpoint.connect_with_connector(tower::service_fn(open_socket)).await.map_err(|error| causes(&error))
 }
 
@@ -369,13 +424,13 @@ fn name_of(member: &Member) -> String {
     if member.name.is_empty() { format!("member {:x}", member.id) } else { member.name.clone() }
 }
 
-fn to_etcd_member(member: Member, local: u64, status: Result<StatusResponse, String>) -> EtcdMember {
+fn to_etcd_member(member: Member, local: Option<u64>, status: Result<StatusResponse, String>) -> EtcdMember {
     EtcdMember {
         id: member.id,
         name: member.name,
         peer_urls: member.peer_urls,
         learner: member.is_learner,
-        local: member.id == local,
+        local: Some(member.id) == local,
         status: status.map(|status| EtcdStatus {
             storage_version: status.storage_version.parse().ok(),
             is_downgrading: status.downgrade_info.is_some_and(|info| info.enabled),

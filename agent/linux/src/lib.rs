@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `system` | files, commands, systemd units and the clock |
 //! | `kube`, `etcd`, `runtime` | the clients for the API server, etcd and the container runtime |
-//! | `detour_process` | the process that passes API clients to other control planes |
+//! | `detour_process`, `half_open` | the process that passes API clients to other control planes |
 //! | `sandbox` | the sealed unit in which an upgrade is rehearsed |
 //! | `probe` | tries the network from inside a pod |
 //! | `packages` | apt, dnf, zypper, and plain executables |
@@ -13,6 +13,7 @@
 pub mod detour_process;
 mod disk;
 pub mod etcd;
+mod half_open;
 pub mod kube;
 pub mod packages;
 mod probe;

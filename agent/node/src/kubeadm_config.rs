@@ -27,6 +27,8 @@ pub const NAME: &str = "the ConfigMap kubeadm-config";
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ClusterConfiguration {
+    /// The version of kubeadm's API: `kubeadm.k8s.io/v1beta4`.
+    pub api_version: String,
     api_server: Component,
     controller_manager: Component,
     scheduler: Component,

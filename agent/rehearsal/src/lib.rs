@@ -8,6 +8,7 @@
 //! | `changes` | compares them with the present ones |
 //! | `kubelet`, `static_pods`, `addons` | try the programs that read these files |
 //! | `servers`, `stored_objects` | start etcd and the API server on a copy of the data, and read it |
+//! | `etcd_copy`, `external_etcd` | make that copy, and run it if etcd is not kubeadm's |
 //! | `dropped_fields` | finds the fields that an earlier API server does not know |
 //! | `stage` | runs a program, and decides what its failure means |
 //! | `complaint` | finds a program's complaint in its output, and the setting that it is about |
@@ -16,6 +17,8 @@ mod addons;
 mod changes;
 mod complaint;
 mod dropped_fields;
+mod etcd_copy;
+mod external_etcd;
 mod kubeadm;
 mod kubelet;
 mod servers;
@@ -32,6 +35,7 @@ use liftlock_proto::plan::Role;
 use liftlock_proto::rehearsal::Target;
 use liftlock_proto::v1::{RehearsalCheck, RehearsalVerdict, UpgradeRehearsal};
 
+pub use crate::servers::uses_kms;
 use crate::stage::Stage;
 use crate::static_pods::Component;
 

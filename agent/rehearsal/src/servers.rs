@@ -1,48 +1,20 @@
 //! Starts the target's etcd and API server, on the first control plane with a copy of the data.
 
-use async_trait::async_trait;
-use camino::Utf8PathBuf;
-use liftlock_agent_host::sandbox::{Mount, Process, Program, Sandbox};
-use liftlock_agent_host::{ChunkSink, HostResult};
+use liftlock_agent_host::Host;
+use liftlock_agent_host::sandbox::{Process, Program};
 use liftlock_agent_node::static_pod::StaticPod;
 use liftlock_agent_node::yaml;
-use liftlock_proto::argv;
 use liftlock_proto::rehearsal::STORED_OBJECTS;
 use liftlock_proto::v1::RehearsalCheck;
 use serde_json::Value;
 
-use crate::stage::{Attempt, MIB, Stage, Trouble, in_sandbox, not_rehearsed, too_little_memory};
+use crate::etcd_copy::{self, ALONE, DATA, HEALTH, SERVERS_MEMORY, with_data};
+use crate::stage::{Attempt, Stage, Trouble, not_rehearsed, too_little_memory};
 use crate::static_pods::{Component, ETCD, program};
-use crate::stored_objects;
+use crate::{external_etcd, stored_objects};
 
 /// The address of the API server in the sandbox.
 pub(crate) const API: &str = "https://127.0.0.1:6443";
-const ETCD_HEALTH: &str = "http://127.0.0.1:2381";
-
-/// Where etcd's containers see their folder of the sandbox.
-const DATA: &str = "/liftlock";
-
-/// The memory that both servers need without data, beside the unpacked kubeadm and kubelet.
-const SERVERS_MEMORY: u64 = 900 * MIB;
-
-/// The snapshot and its restored copy exist at once. Later, the API server caches some kinds.
-const COPIES_IN_MEMORY: u64 = 3;
-
-/// Makes etcd the only member of a cluster, which is what `argv::etcd_test_restore` restores.
-const ALONE: [&str; 12] = [
-    "name=default",
-    "initial-cluster=default=http://localhost:2380",
-    "initial-advertise-peer-urls=http://localhost:2380",
-    "listen-peer-urls=http://127.0.0.1:2380",
-    "listen-client-urls=https://127.0.0.1:2379",
-    "advertise-client-urls=https://127.0.0.1:2379",
-    "listen-metrics-urls=http://127.0.0.1:2381",
-    "listen-client-http-urls",
-    "initial-cluster-state",
-    "initial-cluster-token",
-    "log-outputs",
-    "wal-dir",
-];
 
 /// The webhooks cannot be reached, and could keep the server from creating its new roles.
 const WEBHOOKS: [&str; 2] = ["MutatingAdmissionWebhook", "ValidatingAdmissionWebhook"];
@@ -59,12 +31,12 @@ pub(crate) async fn check(
 ) -> Vec<RehearsalCheck> {
     let mut checks = Vec::new();
     let data = match etcd {
-        None => Err("etcd is external".to_owned()),
-        Some(_) if stage.memory < SERVERS_MEMORY => {
+        _ if stage.memory < SERVERS_MEMORY => {
             let why = too_little_memory(SERVERS_MEMORY, stage.memory);
-            checks.push(not_rehearsed(ETCD, &why));
+            checks.extend(etcd.map(|_| not_rehearsed(ETCD, &why)));
             Err(why)
         }
+        None => external_etcd::start(stage, on_data).await.map_err(Trouble::into_reason),
         Some(etcd) => {
             let (check, data) = check_etcd(stage, etcd, on_data).await;
             checks.push(check);
@@ -73,7 +45,8 @@ pub(crate) async fn check(
     };
     let objects = match data {
         Ok(data) => {
-            let (check, objects) = check_api_server(stage, api_server, data).await;
+            let url = etcd.map_or(external_etcd::URL, |_| "https://127.0.0.1:2379");
+            let (check, objects) = check_api_server(stage, api_server, url, data).await;
             checks.push(check);
             objects
         }
@@ -101,7 +74,7 @@ async fn check_etcd(
     let start = async |pod: &StaticPod, folder: &str| {
         let data_dir = format!("data-dir={DATA}/{folder}");
         let program = with_data(program(pod, &[&ALONE[..], &[&data_dir]].concat()));
-        stage.is_ready(stage.sandbox.start(&program).await?, ETCD_HEALTH, "/health").await
+        stage.is_ready(stage.sandbox.start(&program).await?, HEALTH, "/health").await
     };
     let tried = start(&etcd.future, if data.is_ok() { "copy" } else { "empty" }).await;
     let runs = tried.is_ok();
@@ -110,67 +83,28 @@ async fn check_etcd(
     (check, if runs { Ok(data) } else { Err("etcd has not started".to_owned()) })
 }
 
-fn with_data(mut program: Program) -> Program {
-    program.mounts.push(Mount { from: in_sandbox(ETCD), to: DATA.into() });
-    program
-}
-
 /// Restores a snapshot of the node's etcd into the folder `copy`.
 async fn copy_data(stage: &Stage<'_>, etcd: &Component) -> Attempt {
-    let members = stage.host.etcd.members().await?;
-    let own = members.into_iter().find(|member| member.local).and_then(|member| member.status.ok());
-    let needed = SERVERS_MEMORY + COPIES_IN_MEMORY * own.map_or(0, |status| status.db_size);
-    if stage.memory < needed {
-        return Err(Trouble::Hindered(too_little_memory(needed, stage.memory)));
-    }
-    let path = in_sandbox(ETCD).join("snapshot");
-    let mut copy = Copy { sandbox: stage.sandbox.as_ref(), path, waiting: Vec::new() };
-    stage.host.etcd.snapshot(&mut copy).await?;
-    copy.flush().await?;
     // Today's tool writes the format that the target's etcd will find. Some images lack one tool.
-    let mut restored = Ok(String::new());
-    for (pod, tool) in [(&etcd.now, "etcdutl"), (&etcd.future, "etcdutl"), (&etcd.now, "etcdctl")] {
-        let argv = argv::etcd_test_restore(tool, &format!("{DATA}/snapshot"), &format!("{DATA}/copy"));
-        let restore = with_data(Program { argv, image: Some(pod.image.clone()), ..Program::default() });
-        restored = stage.succeeds(&restore).await;
-        if !matches!(&restored, Err(Trouble::Exited(output)) if output.starts_with("chroot: ")) {
-            break;
-        }
-    }
-    stage.sandbox.remove(&copy.path).await?;
-    restored.map(drop)
-}
-
-/// Writes a snapshot to the sandbox, in pieces that are worth a request.
-struct Copy<'a> {
-    sandbox: &'a dyn Sandbox,
-    path: Utf8PathBuf,
-    waiting: Vec<u8>,
-}
-
-impl Copy<'_> {
-    async fn flush(&mut self) -> HostResult<()> {
-        self.sandbox.append(&self.path, &std::mem::take(&mut self.waiting)).await
-    }
-}
-
-#[async_trait]
-impl ChunkSink for Copy<'_> {
-    async fn chunk(&mut self, bytes: &[u8]) -> HostResult<()> {
-        self.waiting.extend(bytes);
-        if self.waiting.len() as u64 >= MIB { self.flush().await } else { Ok(()) }
-    }
+    let tools =
+        [(&etcd.now, "etcdutl"), (&etcd.future, "etcdutl"), (&etcd.now, "etcdctl")].map(|(pod, tool)| {
+            let (argv, image) = (etcd_copy::restore(tool, DATA), Some(pod.image.clone()));
+            with_data(Program { argv, image, ..Program::default() })
+        });
+    etcd_copy::make(stage, &tools).await
 }
 
 /// Returns the checks of the server and of the stored objects.
 async fn check_api_server(
     stage: &Stage<'_>,
     server: &Component,
+    etcd_url: &str,
     data: Data,
 ) -> (RehearsalCheck, RehearsalCheck) {
     stage.announce(server.name);
     let mut own = own_flags(server);
-    let data = if uses_kms(stage, &server.future).await {
+    own.push(format!("etcd-servers={etcd_url}"));
+    let data = if uses_kms(stage.host, &server.future).await {
         own.extend(["encryption-provider-config", "etcd-prefix=/liftlock-empty"].map(str::to_owned));
         Err("they are encrypted with a KMS plug-in, which the sandbox cannot reach".to_owned())
     } else {
@@ -212,7 +146,6 @@ fn own_flags(server: &Component) -> Vec<String> {
     ];
     own.extend(pod.flag("audit-log-path").map(|_| "audit-log-path=/liftlock-audit.log".to_owned()));
     let fixed = [
-        "etcd-servers=https://127.0.0.1:2379",
         "etcd-servers-overrides",
         "bind-address=127.0.0.1",
         "secure-port=6443",
@@ -222,12 +155,13 @@ fn own_flags(server: &Component) -> Vec<String> {
     [own, fixed.map(str::to_owned).into()].concat()
 }
 
-/// A file that cannot be read counts as one without KMS, so that the server itself judges it.
-async fn uses_kms(stage: &Stage<'_>, pod: &StaticPod) -> bool {
+/// Whether a KMS plug-in encrypts the objects of this API server. A file that cannot be read counts as
+/// one without KMS, so that the server itself judges it.
+pub async fn uses_kms(host: &Host, pod: &StaticPod) -> bool {
     let Some(path) = pod.flag("encryption-provider-config").and_then(|path| pod.on_host(path.into())) else {
         return false;
     };
-    let text = stage.host.files.read(&stage.host.layout.at(path.as_str())).await.ok().flatten();
+    let text = host.files.read(&host.layout.at(path.as_str())).await.ok().flatten();
     let configuration: Value = yaml::parse(path.as_str(), &text.unwrap_or_default()).unwrap_or_default();
     let list = |value: &Value, field| value.get(field).and_then(Value::as_array).cloned().unwrap_or_default();
     let mut providers = list(&configuration, "resources").into_iter().flat_map(|one| list(&one, "providers"));

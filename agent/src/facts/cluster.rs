@@ -35,6 +35,16 @@ pub(crate) async fn etcd(host: &Host, members: &[EtcdMember]) -> EtcdFacts {
     or_unread(found.await, |facts| &mut facts.unread)
 }
 
+/// The facts about an external etcd; `None` if kubeadm-config names none.
+pub(crate) async fn external_etcd(host: &Host) -> Option<EtcdFacts> {
+    ClusterConfiguration::read(host).await.ok().filter(ClusterConfiguration::has_external_etcd)?;
+    let found = async {
+        let members = host.etcd.members().await?.iter().map(member).collect();
+        Ok(EtcdFacts { members, alarms: host.etcd.alarms().await?, ..EtcdFacts::default() })
+    };
+    Some(or_unread(found.await, |facts| &mut facts.unread))
+}
+
 fn member(member: &EtcdMember) -> EtcdMemberFacts {
     let status = member.status.as_ref().ok();
     EtcdMemberFacts {

@@ -2,7 +2,7 @@
 
 use camino::Utf8Path;
 use liftlock_agent_host::{Host, HostError, HostResult};
-use liftlock_agent_node::kubelet::Settings;
+use liftlock_agent_node::kubelet::{Settings, flags_in_environment_file};
 use liftlock_agent_node::yaml;
 use liftlock_proto::v1::{FileSetting, KubeconfigFacts, KubeletFacts};
 use serde_json::Value;
@@ -18,6 +18,12 @@ pub(crate) async fn kubelet(host: &Host) -> KubeletFacts {
 pub(crate) async fn kubelet_kubeconfig(host: &Host) -> KubeconfigFacts {
     let found = server(host).await.map(|server| KubeconfigFacts { server, ..KubeconfigFacts::default() });
     or_unread(found, |facts| &mut facts.unread)
+}
+
+/// Whether kubeadm's file of flags exists and has none, as after a join with kubeadm 1.35.
+pub(crate) async fn kubeadm_flags_are_empty(host: &Host) -> bool {
+    let text = host.files.read(&host.layout.at("/var/lib/kubelet/kubeadm-flags.env")).await.ok().flatten();
+    text.is_some_and(|text| flags_in_environment_file(&String::from_utf8_lossy(&text)).is_empty())
 }
 
 fn facts(settings: &Settings) -> KubeletFacts {

@@ -20,5 +20,6 @@ pub(super) async fn maintenance(host: &Host, is_control_plane: bool) -> Maintena
         certificates_expire_at_s: ends.into_iter().min(),
         swap_at_boot: next_boot::swap(host).await,
         lost_at_boot: next_boot::lost(host).await,
+        runtime: None,
     }
 }

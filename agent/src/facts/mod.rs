@@ -20,6 +20,8 @@ mod cluster;
 mod json;
 mod kubelet;
 mod kubelet_state;
+mod limits;
+mod locks;
 mod machine;
 mod maintenance;
 mod next_boot;
@@ -157,6 +159,10 @@ pub async fn gather(host: &Host, resources: &Resources) -> NodeFacts {
         spares_workloads: true,
         rehearses: host.sandboxes.is_some(),
         downgrades: true,
+        backs_up_external_etcd: true,
+        locked_packages: locks::locked_packages(host).await,
+        kubeadm_flags_are_empty: kubelet::kubeadm_flags_are_empty(host).await,
+        limits: limits::limits(host).await,
         maintenance: Some(maintenance::maintenance(host, control_plane).await),
         next_repository_unread: host.packages.refresh_errors().next_minor.unwrap_or_default(),
         room: Some(room),
@@ -223,6 +229,7 @@ async fn cluster_facts(host: &Host, local_etcd: bool, errors: &mut Errors) -> Op
         etcd_members: count(voters.count()),
         etcd_healthy_members: count(healthy.count()),
         etcd,
+        external_etcd: if local_etcd { None } else { cluster::external_etcd(host).await },
         health: Some(health),
         kured: Some(kured),
         etcd_pin: Some(etcd_pin),

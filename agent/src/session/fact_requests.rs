@@ -6,7 +6,8 @@ use std::time::Duration;
 use liftlock_agent_host::outputs::Origin;
 use liftlock_agent_host::{Host, Lines};
 use liftlock_agent_node::resources::Resources;
-use liftlock_proto::v1::{FactsRequest, NodeFacts};
+use liftlock_agent_steps::runtime_offer;
+use liftlock_proto::v1::{FactsRequest, NodeFacts, RuntimeOffer};
 
 use crate::facts;
 use crate::session::duties::AgentContext;
@@ -22,6 +23,8 @@ pub(crate) struct FactRequests {
     /// may have read some facts before the request arrived, so the agent must collect the facts
     /// again.
     again: Option<FactsRequest>,
+    /// The package manager is asked for this only after a refresh, because it takes about a second.
+    runtime: Option<RuntimeOffer>,
 }
 
 impl FactRequests {
@@ -71,6 +74,10 @@ impl FactRequests {
             ..NodeFacts::default()
         });
         facts.answers = *number;
+        if let Some(maintenance) = &mut facts.maintenance {
+            self.runtime = maintenance.runtime.take().or(self.runtime.take());
+            maintenance.runtime.clone_from(&self.runtime);
+        }
         self.under_way = None;
         if let Some(asked) = self.again.take() {
             self.ask(place, asked);
@@ -86,6 +93,9 @@ async fn read(host: Host, resources: Resources, asked: FactsRequest) -> NodeFact
     let mut facts = facts::gather(&host, &resources).await;
     if let Some(cluster) = &mut facts.cluster {
         cluster.objects = facts::objects::find(&host, &resources.signing, asked.objects).await;
+    }
+    if let Some(maintenance) = facts.maintenance.as_mut().filter(|_| asked.refresh_packages) {
+        maintenance.runtime = runtime_offer(&host).await.ok();
     }
     facts.errors.extend(refreshed.err().map(|error| error.to_string()));
     facts

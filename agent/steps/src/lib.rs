@@ -24,7 +24,9 @@ mod workloads;
 mod written;
 
 use disturbance::quorum::Quorum;
+pub use node_proof::can_start_probe;
 use software::runtime_package::Target;
+pub use software::runtime_package::runtime_offer;
 pub use software::signed_packages;
 use steps::maintenance::{reboot, renew_certificates, update_system, upgrade_runtime};
 use steps::membership::{delete_node, kubeadm_join, kubeadm_reset, remove_etcd_member};
@@ -63,7 +65,8 @@ pub fn runner(step: &Step, resources: &Resources) -> Option<Box<dyn StepRunner>>
         | Step::FetchRuntime { .. }
         | Step::MeasureSpace { .. } => return None,
         Step::EtcdQuorumGate { allow_api_outage } => Box::new(EtcdQuorumGate(Quorum { allow_api_outage })),
-        Step::EtcdSnapshot {} => Box::new(etcd_snapshot::EtcdSnapshot),
+        Step::EtcdSnapshot {} => Box::new(etcd_snapshot::EtcdSnapshot::Stacked),
+        Step::ExternalEtcdSnapshot {} => Box::new(etcd_snapshot::EtcdSnapshot::External),
         Step::BackUpNode { role } => Box::new(back_up_node::BackUpNode { role }),
         Step::SealProtectedPaths {} => Box::new(seal_protected_paths::SealProtectedPaths),
         Step::SwitchRepository { version } => Box::new(switch_repository::SwitchRepository { version }),
@@ -172,6 +175,7 @@ pub fn preparation(step: &Step) -> Option<Box<dyn Preparation>> {
         }
         Step::EtcdQuorumGate { .. }
         | Step::EtcdSnapshot {}
+        | Step::ExternalEtcdSnapshot {}
         | Step::BackUpNode { .. }
         | Step::SealProtectedPaths {}
         | Step::SwitchRepository { .. }

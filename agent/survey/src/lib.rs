@@ -49,12 +49,15 @@ pub async fn cluster(api: &Api, nodes: &[NodeState]) -> ClusterFacts {
     );
     let name =
         configuration.as_ref().ok().and_then(ClusterConfiguration::name).unwrap_or_default().to_owned();
+    let kubeadm_api_version =
+        configuration.as_ref().map(|found| found.api_version.clone()).unwrap_or_default();
     let arguments = configuration.map(|configuration| ArgumentFacts {
         unread: String::new(),
         arguments: extra_arguments(&configuration),
     });
     ClusterFacts {
         name,
+        kubeadm_api_version,
         nodes: nodes.iter().zip(labels::of_nodes(nodes)).map(node).collect(),
         dns_unread: dns.as_ref().err().map(ToString::to_string).unwrap_or_default(),
         dns: dns.ok().flatten().map(|Replicas { wanted, ready }| v1::Replicas { wanted, ready }),

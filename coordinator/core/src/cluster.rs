@@ -8,6 +8,7 @@ use liftlock_proto::etcd_release::EtcdRelease;
 use liftlock_proto::message;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::packages::PackageSource;
+use liftlock_proto::v1::NodeLimit;
 use liftlock_proto::version::KubernetesVersion;
 
 use crate::etcdctl::etcdctl;
@@ -68,6 +69,10 @@ pub fn not_reported<T>() -> Fact<T> {
 pub struct ClusterFindings {
     /// The state of etcd, as its members report it.
     pub etcd: Fact<Etcd>,
+    /// The same for an etcd that kubeadm does not manage. Its quota is unknown.
+    pub external_etcd: Fact<Etcd>,
+    /// The `apiVersion` in kubeadm-config, such as `kubeadm.k8s.io/v1beta4`. Empty if it is unknown.
+    pub kubeadm_api_version: String,
     /// The Deployments and `DaemonSets` in kube-system that have fewer ready pods than desired.
     /// `CoreDNS` is not included.
     pub unready_workloads: Fact<Vec<Workload>>,
@@ -114,6 +119,8 @@ impl Default for ClusterFindings {
     fn default() -> Self {
         Self {
             etcd: not_reported(),
+            external_etcd: not_reported(),
+            kubeadm_api_version: String::new(),
             unready_workloads: not_reported(),
             extra_arguments: not_reported(),
             etcd_pin: not_reported(),
@@ -376,6 +383,16 @@ pub struct NodeFindings {
     pub rehearses: bool,
     /// Whether the agent knows the steps of an undo.
     pub downgrades: bool,
+    /// Why this control plane cannot check an external etcd and take its snapshot. `None` if it can.
+    pub external_etcd_unread: Option<String>,
+    /// The packages of Kubernetes and of the runtime that dnf or zypper keeps at their version.
+    pub locked_packages: Vec<String>,
+    /// Whether kubeadm-flags.env exists and has no flag.
+    pub kubeadm_flags_are_empty: bool,
+    /// The limits of Liftlock that apply to this node.
+    pub limits: Vec<NodeLimit>,
+    /// What the package manager offers for the container runtime; `None` if that is unknown.
+    pub runtime: Option<RuntimeOffer>,
     /// Whether the system asks for a reboot; `None` if the agent is too old for maintenance.
     pub needs_reboot: Option<Fact<bool>>,
     /// The swap areas that the next boot turns on.
@@ -386,6 +403,15 @@ pub struct NodeFindings {
     pub installed_kubeadm: Option<KubernetesVersion>,
     /// The version of the installed kubelet, which may not run yet.
     pub installed_kubelet: Option<KubernetesVersion>,
+}
+
+/// What a node's package manager can do about its container runtime.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RuntimeOffer {
+    /// The runtime's package; `None` if the runtime comes from no package that Liftlock knows.
+    pub package: Option<String>,
+    /// The installed version and the newer ones. Empty if an upgrade first switches the repository.
+    pub versions: Vec<String>,
 }
 
 impl Default for NodeFindings {
@@ -404,6 +430,11 @@ impl Default for NodeFindings {
             next_repository_unread: None,
             rehearses: false,
             downgrades: false,
+            external_etcd_unread: None,
+            locked_packages: Vec::new(),
+            kubeadm_flags_are_empty: false,
+            limits: Vec::new(),
+            runtime: None,
             needs_reboot: None,
             swap_at_boot: Vec::new(),
             lost_at_boot: Vec::new(),

@@ -96,6 +96,8 @@ pub(super) fn cluster(control_planes: u32, workers: u32, present: KubernetesVers
                     quota_bytes: 2 << 30,
                     certificates: CERTIFICATES.to_owned(),
                 }),
+                external_etcd: not_reported(),
+                kubeadm_api_version: String::new(),
                 unready_workloads: Ok(Vec::new()),
                 extra_arguments: Ok(Vec::new()),
                 etcd_pin: Ok(EtcdPin::default()),
@@ -165,6 +167,14 @@ impl ClusterReport {
         let cluster = self.report_mut();
         (cluster.etcd_members, cluster.etcd_healthy_members) = (0, 0);
         cluster.findings.etcd = not_reported();
+    }
+
+    /// Like [`Self::use_external_etcd`], with agents that can read this etcd.
+    pub(super) fn use_readable_external_etcd(&mut self) -> &mut Etcd {
+        let etcd = self.report_mut().findings.etcd.clone();
+        self.use_external_etcd();
+        self.report_mut().findings.external_etcd = etcd;
+        self.report_mut().findings.external_etcd.as_mut().unwrap()
     }
 
     /// Upgrades these nodes to `version`. If one of them is a control plane, also sets `version` in

@@ -7,8 +7,8 @@ use liftlock_core::cluster::edits::{Edit, RewrittenFile, RewrittenFiles};
 use liftlock_core::cluster::{
     Addons, Admission, AgentReport, ApiServer, ClusterFindings, ControlPlaneReport, DISK_SPACE, Drift, Etcd,
     EtcdMember, EtcdPin, ExpiringCertificate, ExtraArgument, Fact, KUBELET_STATE, Kubelet, LoneWebhook,
-    NodeFindings, Obstacle, PACKAGE_LISTS, Redeploy, Replicas, RequestedApi, Setting, StoredKind,
-    UNREADABLE_FILE, Workload, not_reported,
+    NodeFindings, Obstacle, PACKAGE_LISTS, Redeploy, Replicas, RequestedApi, RuntimeOffer, Setting,
+    StoredKind, UNREADABLE_FILE, Workload, not_reported,
 };
 use liftlock_proto::frozen;
 use liftlock_proto::v1;
@@ -47,6 +47,16 @@ fn of_node(facts: &v1::NodeFacts) -> NodeFindings {
         next_repository_unread: Some(facts.next_repository_unread.clone()).filter(|why| !why.is_empty()),
         rehearses: facts.rehearses,
         downgrades: facts.downgrades,
+        external_etcd_unread: external_etcd_unread(facts),
+        locked_packages: facts.locked_packages.clone(),
+        kubeadm_flags_are_empty: facts.kubeadm_flags_are_empty,
+        limits: facts.limits().collect(),
+        runtime: facts.maintenance.as_ref().and_then(|found| found.runtime.as_ref()).map(|found| {
+            RuntimeOffer {
+                package: Some(found.package.clone()).filter(|name| !name.is_empty()),
+                versions: found.versions.clone(),
+            }
+        }),
         swap_at_boot: facts.maintenance.iter().flat_map(|found| found.swap_at_boot.clone()).collect(),
         lost_at_boot: facts.maintenance.iter().flat_map(|found| found.lost_at_boot.clone()).collect(),
         needs_reboot: facts
@@ -57,6 +67,16 @@ fn of_node(facts: &v1::NodeFacts) -> NodeFindings {
         installed_kubelet: facts.kubelet_version.parse().ok(),
         etcd_folder_refusal: Some(facts.etcd_folder_refusal.clone()).filter(|why| !why.is_empty()),
     }
+}
+
+fn external_etcd_unread(facts: &v1::NodeFacts) -> Option<String> {
+    let why = match facts.cluster.as_ref().and_then(|cluster| cluster.external_etcd.as_ref()) {
+        _ if !facts.control_plane => "",
+        Some(etcd) => &etcd.unread,
+        None if facts.backs_up_external_etcd => "its agent finds no external etcd in kubeadm-config",
+        None => "its agent is too old. Hint: Run `liftlock upgrade-agents`",
+    };
+    (!why.is_empty()).then(|| why.to_owned())
 }
 
 /// Converts the gRPC message `v1::RewrittenFile`, which describes a file that kubeadm overwrites.
@@ -127,8 +147,10 @@ fn of_cluster(
 ) -> ClusterFindings {
     ClusterFindings {
         etcd: fact!(seeing_etcd.etcd, found => etcd(found, certificates)),
+        external_etcd: fact!(facts.external_etcd, found => etcd(found, certificates)),
         unready_workloads: fact!(facts.workloads, found => found.unready.iter().map(|one| workload(one, facts)).collect()),
         extra_arguments: fact!(facts.arguments, found => found.arguments.iter().map(argument).collect()),
+        kubeadm_api_version: facts.kubeadm_api_version.clone(),
         etcd_pin: fact!(facts.etcd_pin, found => etcd_pin(found)),
         stored: fact!(facts.stored, found => found.kinds.iter().map(stored).collect()),
         degraded_storage: facts

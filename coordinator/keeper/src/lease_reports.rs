@@ -308,7 +308,9 @@ impl State {
             Part::Leave => "has left the cluster".to_owned(),
             Part::UpgradeEtcd => "has a newer etcd".to_owned(),
             Part::End if ended.is_empty() => {
-                let snapshot = planned.is_some_and(|planned| planned.steps.contains(&Step::EtcdSnapshot {}));
+                let mut steps = planned.into_iter().flat_map(|planned| &planned.steps);
+                let snapshot =
+                    steps.any(|step| matches!(step, Step::EtcdSnapshot {} | Step::ExternalEtcdSnapshot {}));
                 let saved = if snapshot { "saved an etcd snapshot" } else { "backed up its files" };
                 format!("has {saved}; the new machines join the cluster next")
             }

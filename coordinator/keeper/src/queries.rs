@@ -11,7 +11,7 @@ use liftlock_core::plan::catalogue::Catalogue;
 use liftlock_core::plan::gates::{ROLLOUT_ACTIVE, Verdict, When};
 use liftlock_core::plan::path::{Path, gates_on_the_way};
 use liftlock_core::plan::planning::refuse_unknown_gates;
-use liftlock_core::plan::{coordinator_node, reboots};
+use liftlock_core::plan::{coordinator_node, limits};
 use liftlock_core::rollout::IndexedPlan;
 use liftlock_core::rollout::budget::Wait;
 use liftlock_core::rollout::cause::Cause;
@@ -136,9 +136,9 @@ impl Keeper {
         coordinator_node::note(path, &self.report())
     }
 
-    /// What the reboots of this path would lose.
-    pub fn reboot_notes(&self, path: &Path) -> Vec<String> {
-        reboots::notes(path, &self.report())
+    /// The limits of Liftlock that apply to this path.
+    pub fn limits_of(&self, path: &Path) -> Vec<String> {
+        limits::notes(path, &self.report())
     }
 
     /// Lists every node that has an agent or a Node object. If a node has not sent facts since its

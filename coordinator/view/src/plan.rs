@@ -61,9 +61,9 @@ pub struct PlanAnswerView {
     /// What the plans mean for the coordinator's own machine; omitted if they do not disturb it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub coordinator_note: Option<String>,
-    /// The kernel settings and modules that the plans' reboots can lose; omitted if there are none.
+    /// The limits of Liftlock that apply to the plans on this cluster; omitted if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub reboot_notes: Vec<String>,
+    pub limits: Vec<String>,
     /// What the target's programs did on each node; only with `--rehearse`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub rehearsal: Vec<RehearsalView>,
@@ -261,7 +261,7 @@ fn step_view(step: &Step, source: &PackageSource, etcd_changes: bool) -> StepVie
 impl View for PlanAnswerView {
     fn table(&self, paint: Paint) -> String {
         let mut text = self.each_stop(paint) + &self.left_out() + &self.conduct();
-        for note in self.coordinator_note.iter().chain(&self.reboot_notes) {
+        for note in self.coordinator_note.iter().chain(&self.limits) {
             let _ = writeln!(text, "{}", paint.paint(Tone::Notice, note));
         }
         for note in self.plans().filter_map(|plan| plan.unknown_minor.as_ref()) {
@@ -302,7 +302,7 @@ impl PlanAnswerView {
             edits: answer.edits.into_iter().map(Into::into).collect(),
             raised_by_hand: answer.raised_by_hand,
             coordinator_note: Some(answer.coordinator_note).filter(|note| !note.is_empty()),
-            reboot_notes: answer.reboot_notes,
+            limits: answer.limits,
             conduct,
             rehearsal: Vec::new(),
             refusals,
@@ -775,6 +775,9 @@ fn describe_agent_work(step: &Step) -> Option<String> {
         }
         Step::EtcdSnapshot {} => {
             "saves a snapshot of etcd in this node's backup folder and verifies its SHA-256".to_owned()
+        }
+        Step::ExternalEtcdSnapshot {} => {
+            "checks that the external etcd is healthy, and saves a verified snapshot of it in this node's backup folder".to_owned()
         }
         Step::BackUpNode { role } if role.is_control_plane() => {
             "copies manifests, pki, kubeconfigs, kubelet files, ConfigMaps and package versions into the backup folder".to_owned()

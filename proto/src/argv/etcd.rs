@@ -2,6 +2,11 @@
 
 use super::{Argv, argv};
 
+/// `etcd --version`: prints the server's version, and starts nothing.
+pub fn etcd_version() -> Argv {
+    argv(&["etcd", "--version"])
+}
+
 /// `etcdutl version` or `etcdctl version`: prints the tool's version.
 pub fn etcd_tool_version(program: &str) -> Argv {
     argv(&[program, "version"])

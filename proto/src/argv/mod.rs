@@ -153,6 +153,7 @@ pub fn commands(step: &Step, source: &PackageSource) -> Vec<Argv> {
         | Step::MeasureSpace { .. }
         | Step::EtcdQuorumGate { .. }
         | Step::EtcdSnapshot {}
+        | Step::ExternalEtcdSnapshot {}
         | Step::BackUpNode { .. }
         | Step::SealProtectedPaths {}
         | Step::SwitchRepository { .. }

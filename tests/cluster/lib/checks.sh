@@ -104,8 +104,7 @@ check_cluster_version() { # VERSION
 }
 
 # check_backups: checks the newest backup on each control plane that existed before the upgrade. It
-# must contain the old manifests, and a snapshot that etcd itself can restore. An external etcd gets
-# no snapshot, because its operator backs it up.
+# must contain the old manifests, and a snapshot that etcd itself can restore.
 check_backups() {
   local faults=0 node folder
   for node in $(control_planes); do
@@ -116,15 +115,11 @@ check_backups() {
     on "$node" bash -euc '
       [ "$(stat -c %a "$0")" = 700 ]
       snapshot=$(find "$0" -name "*.db" | head -n 1)
-      if [ -n "$1" ]; then
-        [ -z "$snapshot" ]
-      else
-        [ "$(stat -c %a "$snapshot")" = 600 ]
-        tool=$(command -v etcdutl || echo etcdctl)
-        ETCDCTL_API=3 "$tool" snapshot restore "$snapshot" --data-dir "$(mktemp -d)/restored"
-      fi
+      [ "$(stat -c %a "$snapshot")" = 600 ]
+      tool=$(command -v etcdutl || echo etcdctl)
+      ETCDCTL_API=3 "$tool" snapshot restore "$snapshot" --data-dir "$(mktemp -d)/restored"
       find "$0" -name kube-apiserver.yaml | grep -q .
-      find "$0" -name "*.part" | { ! grep -q .; }' "$folder" "$EXTERNAL_ETCD" >/dev/null 2>&1 || wrong "$node: $folder is not a complete backup"
+      find "$0" -name "*.part" | { ! grep -q .; }' "$folder" >/dev/null 2>&1 || wrong "$node: $folder is not a complete backup"
   done
   ((faults == 0))
 }

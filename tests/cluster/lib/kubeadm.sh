@@ -5,6 +5,7 @@ CRI_SOCKET=unix:///run/containerd/containerd.sock
 # The machine that runs an external etcd. Empty if kubeadm runs etcd on every control plane. A
 # scenario that sets this variable must start the external etcd before kubeadm runs.
 EXTERNAL_ETCD=''
+PROXY_MODE=iptables
 
 # preflight VERSION [CHECK...]: prints the option that makes kubeadm ignore these checks and the
 # checks that `passed_over` lists
@@ -75,7 +76,7 @@ imageGCHighThresholdPercent: 100
 ---
 apiVersion: kubeproxy.config.k8s.io/v1alpha1
 kind: KubeProxyConfiguration
-mode: iptables
+mode: $PROXY_MODE
 # A container is not allowed to change the host's conntrack settings. The zeros tell kube-proxy to
 # leave these settings unchanged.
 conntrack: {maxPerCore: 0, min: 0, tcpEstablishedTimeout: 0s, tcpCloseWaitTimeout: 0s}

@@ -1,7 +1,6 @@
 # shellcheck shell=bash disable=SC2034
-ABOUT="etcd runs on a machine of its own, and kubeadm does not manage it: the plan is refused until the operator accepts that Liftlock does not back up this etcd"
-EXTERNAL_ETCD=etcd
-ACCEPT=(external-etcd)
+ABOUT="etcd runs on a machine of its own, and kubeadm does not manage it: a silent member refuses the plan. Then its data is rehearsed and backed up, and the upgrade is undone"
+EXTERNAL_ETCD=etcd UNDONE=yes
 
 before_kubeadm() {
   [ "$1" = cp1 ] || return 0
@@ -31,9 +30,26 @@ certificates_make() {
 }
 
 before() {
+  since 32 "$FROM" || die "a kubeadm before 1.32 cannot rehearse everything: run this with --programs"
+  etcdctl_ cp1 member add silent --learner --peer-urls=http://127.0.0.1:2480
   refused external-etcd
-  { planned -o json || true; } | holds '.plan == null and (.refusals[0] | .rule == "external-etcd" and .acceptable and (.message | names("snapshot")))' ||
-    die "the refusal cannot be accepted, or does not mention a snapshot"
+  planned --accept external-etcd -o json | holds 'all(.plan.nodes[].steps[]; .step | test("etcd") | not)' ||
+    die "the accepted plan has a step for etcd"
+  etcdctl_ cp1 member remove "$(etcdctl_ cp1 member list | awk -F, '/unstarted/ { print $1 }')"
+
+  rehearsed with-image
+  verdicts_are with-image not-rehearsed
+  # As on Kubespray's control planes, which have etcd's programs and not its image.
+  etcd_program | on cp1 install -m 0755 /dev/stdin /usr/local/bin/etcd
+  on cp1 sh -c 'ctr --namespace k8s.io images list --quiet | grep /etcd: | xargs ctr --namespace k8s.io images remove'
+  rehearsed with-program
+  verdicts_are with-program not-rehearsed
+}
+
+# Without a rehearsal of the data, the undo would need `--accept data-loss`.
+after() {
+  check_raised "$TO"
+  with_consent undo
 }
 
 proof() {

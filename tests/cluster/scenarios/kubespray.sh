@@ -2,7 +2,7 @@
 # shellcheck source=scenarios/external-etcd.sh
 . "$HERE/scenarios/external-etcd.sh"
 ABOUT="the cluster is laid out as by Kubespray: programs in /usr/local/bin, its own unit and files for the kubelet, certificates in /etc/kubernetes/ssl, an external etcd, and its own CoreDNS. It is upgraded and rolled back, and then upgraded"
-CERTIFICATES=/etc/kubernetes/ssl
+CERTIFICATES=/etc/kubernetes/ssl UNDONE=''
 CONFIGURATION=/etc/kubernetes/kubelet-config.yaml
 
 node_install() { # NODE VERSION
@@ -66,19 +66,21 @@ before() {
   on w1 tee --append "$CONFIGURATION" <<< 'containerLogMaxFiles: 1'
   rehearsed refused
   verdicts_are refused refused w1:kubelet
-  verdicts_are refused not-rehearsed cp1:stored-objects
+  verdicts_are refused not-rehearsed
   holds "any(.rehearsal[].checks[]; .file == \"$CONFIGURATION\")" < "$LOGS/refused.json" || die "another file is blamed"
   on w1 sed -i /containerLogMaxFiles/d "$CONFIGURATION"
 
   unmanaged_pod w1
-  ! liftlock apply "$TO" --yes --on-failure roll-back-cluster --accept external-etcd,api-outage,drain-only-node,drain-will-halt ||
+  ! liftlock apply "$TO" --yes --on-failure roll-back-cluster --accept api-outage,drain-only-node,drain-will-halt ||
     die "the drain of w1 has not failed"
   status_is '.phase == "rolled-back"' || die "the cluster was not rolled back"
   kubectl_ --namespace kube-system rollout status daemonset kube-proxy --timeout=120s
   check_raised "$FROM" || die "the rollback has not restored $FROM"
   kubectl_ delete pod debug --grace-period=1
-  within 120 "the open gates" planned --accept external-etcd
+  within 120 "the open gates" planned
 }
+
+after() { :; }
 
 proof() {
   [ "$(undone cp1 install-kubelet)" -ge 1 ] || echo "cp1 was not upgraded before the rollback"

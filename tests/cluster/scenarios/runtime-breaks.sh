@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2034
-ABOUT="an upgrade also brings containerd 2, which fails with two old configurations: each time the old runtime runs again. Only the node that asks reboots"
+ABOUT="an upgrade also brings containerd 2, which fails with two old configurations: each time the old runtime runs again, although the repository has dropped it. Only the node that asks reboots"
 POLICY=(--runtime 2 --reboot if-needed) ASKS_FIRST=yes APP_MAY_FAIL=yes
 CONFIG=/etc/containerd/config.toml
 
@@ -12,6 +12,9 @@ before() {
   local node
   for node in $(nodes); do maintainable "$node"; done
   on cp1 touch /run/reboot-required
+  on w1 sh -c 'cd /srv/runtimes && rm containerd_1.*.deb && awk -v RS= -v ORS="\n\n" "!/containerd_1/" Packages > new && mv new Packages'
+  { planned --runtime 9.9 -o json || true; } | holds '[.refusals[].rule] | unique == ["runtime-not-offered"]' ||
+    die "a runtime that does not exist is not refused"
   on w1 cp "$CONFIG" "$CONFIG.first"
   # containerd 2 has no such shim, but says that it is ready.
   configured '[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
@@ -43,6 +46,7 @@ after() {
 proof() {
   local node
   for node in $(nodes); do runs_containerd "$node" 2 > /dev/null || echo "$node does not run containerd 2"; done
+  on w1 sh -c "echo | cat $CONFIG.first - | cmp --quiet - $CONFIG" || echo "w1 has lost its configuration"
   has_rebooted cp1 || echo "cp1 has not rebooted"
   [ "$(node_info w1 bootID)" = "$(< /proc/sys/kernel/random/boot_id)" ] || echo "w1 has rebooted without need"
 }

@@ -13,6 +13,14 @@ impl Detour for NodeTwin {
         self.machine(|machine| *clients_of(machine, around)).is_ok_and(|clients| clients != Clients::Here)
     }
 
+    fn is_possible(&self) -> bool {
+        true
+    }
+
+    async fn is_unreachable(&self, around: Around) -> bool {
+        around == Around::ApiServer && self.world(|world| world.closed_detours.contains(&self.name))
+    }
+
     async fn open(&self, _: &Permit, around: Around, _: &Route) -> HostResult<()> {
         let refused = || refusal("cannot open the detour", "nft", "the kernel refuses", false);
         let change = if around == Around::Etcd { "open etcd's detour" } else { "open the detour" };

@@ -28,6 +28,9 @@ const CHUNK: usize = 7000;
 const REVISION: u64 = 42;
 const KEYS: u64 = 17;
 
+/// The version of an external etcd.
+const EXTERNAL: &str = "3.5.16";
+
 /// The byte offset at which the database stores the name of its first bucket. That name is `key`.
 const NAME_OF_THE_FIRST_BUCKET: usize = 3 * 4096 + 16 + 2 * 16;
 
@@ -51,13 +54,21 @@ impl NodeTwin {
         refusal(what, &format!("https://{}:2379", self.name), why, true)
     }
 
-    /// Fails if the etcd member on this node does not run. The agent sends all its etcd requests to
-    /// this member.
-    fn require_local_member(&self, what: &str) -> HostResult<()> {
-        match self.etcd_version(&self.name) {
-            Some(_) => Ok(()),
-            None => Err(self.etcd_error(what, "connection refused")),
-        }
+    /// The version of the member that gets this agent's requests: the one on this node, or any of an
+    /// external etcd. Fails if it does not run.
+    fn require_member(&self, what: &str) -> HostResult<String> {
+        let external = self.world(|world| world.external_etcd.contains(&true).then(|| EXTERNAL.to_owned()));
+        self.etcd_version(&self.name).or(external).ok_or_else(|| self.etcd_error(what, "connection refused"))
+    }
+
+    /// The name of each member, and its version if it runs.
+    fn versions(&self) -> (Vec<String>, Vec<Option<String>>) {
+        let (names, external) =
+            self.world(|world| (world.cluster.etcd_members.clone(), world.external_etcd.clone()));
+        let external = (1..)
+            .zip(external)
+            .map(|(number, runs)| (format!("etcd{number}"), runs.then(|| EXTERNAL.to_owned())));
+        names.iter().map(|name| (name.clone(), self.etcd_version(name))).chain(external).unzip()
     }
 
     /// The data folder with which this node's member was started. Fails if etcd has no quorum.
@@ -83,13 +94,12 @@ impl NodeTwin {
 #[async_trait]
 impl Etcd for NodeTwin {
     async fn head(&self) -> HostResult<EtcdHead> {
-        self.require_local_member("cannot read the revision of this node's etcd")?;
-        let version = self.etcd_version(&self.name).unwrap_or_default();
+        let version = self.require_member("cannot read the revision of this node's etcd")?;
         Ok(EtcdHead { version, revision: REVISION })
     }
 
     async fn keys(&self, revision: u64) -> HostResult<u64> {
-        self.require_local_member("cannot count the keys of this node's etcd")?;
+        self.require_member("cannot count the keys of this node's etcd")?;
         Ok(KEYS.min(revision))
     }
 
@@ -125,9 +135,8 @@ impl Etcd for NodeTwin {
     }
 
     async fn members(&self) -> HostResult<Vec<EtcdMember>> {
-        self.require_local_member("cannot list etcd's members")?;
-        let names = self.world(|world| world.cluster.etcd_members.clone());
-        let versions: Vec<Option<String>> = names.iter().map(|name| self.etcd_version(name)).collect();
+        self.require_member("cannot list etcd's members")?;
+        let (names, versions) = self.versions();
         let alive = versions.iter().flatten().count();
         if alive <= names.len() / 2 {
             return Err(self.etcd_error("cannot list etcd's members", "etcdserver: no leader"));
@@ -158,13 +167,13 @@ impl Etcd for NodeTwin {
     }
 
     async fn alarms(&self) -> HostResult<Vec<String>> {
-        self.require_local_member("cannot list etcd's alarms")?;
+        self.require_member("cannot list etcd's alarms")?;
         Ok(self.world(|world| world.etcd_alarms.clone()))
     }
 
     async fn remove_member(&self, _: &Permit, id: u64) -> HostResult<()> {
         let what = "cannot remove a member from etcd";
-        self.require_local_member(what)?;
+        self.require_member(what)?;
         let refused = || self.etcd_error(what, "etcdserver: request timed out");
         let remove = |world: &mut World| {
             let members = &mut world.cluster.etcd_members;
@@ -204,7 +213,7 @@ impl Etcd for NodeTwin {
     }
 
     async fn snapshot(&self, sink: &mut dyn ChunkSink) -> HostResult<()> {
-        self.require_local_member("cannot take a snapshot of etcd")?;
+        self.require_member("cannot take a snapshot of etcd")?;
         let fault = self.world(|world| world.snapshot_fault);
         let mut database = match fault {
             Some(SnapshotFault::Behind) => database_at(REVISION - 1),

@@ -88,6 +88,10 @@ pub struct World {
     pub snapshot_fault: Option<SnapshotFault>,
     /// The active alarms of etcd.
     pub etcd_alarms: Vec<String>,
+    /// Whether each member of an external etcd runs. Empty if kubeadm runs etcd.
+    pub external_etcd: Vec<bool>,
+    /// The nodes whose detour has closed itself, because no other machine could connect to it.
+    pub closed_detours: BTreeSet<String>,
     /// The time until which the Kubernetes API is unavailable.
     pub api_is_away_until: Duration,
     /// The time at which the rolling update of kube-proxy ends. From then on, every node runs its
@@ -155,6 +159,8 @@ impl World {
             cluster: Cluster::new(shape.version),
             snapshot_fault: None,
             etcd_alarms: Vec::new(),
+            external_etcd: Vec::new(),
+            closed_detours: BTreeSet::new(),
             api_is_away_until: Duration::ZERO,
             kube_proxies_roll_until: Duration::ZERO,
         };
@@ -210,6 +216,7 @@ impl World {
     /// Moves etcd to machines outside the cluster (`etcd.external` in kubeadm-config).
     pub fn run_etcd_elsewhere(&mut self) {
         self.cluster.etcd_members.clear();
+        self.external_etcd = vec![true; 3];
         for machine in self.machines.values_mut() {
             machine.containers.remove("etcd");
             for path in [manifest::path("etcd"), "/var/lib/etcd".into(), "/etc/kubernetes/pki/etcd".into()] {

@@ -40,19 +40,11 @@ struct Image {
     tag: Option<String>,
 }
 
+/// Leaves an external etcd out, so that kubeadm names an image with which its data can be rehearsed.
 #[derive(Clone, Deserialize, Serialize)]
 struct Etcd {
     #[serde(skip_serializing_if = "Option::is_none")]
     local: Option<Image>,
-    /// The endpoints of an external etcd. kubeadm needs no image for an external etcd, but it
-    /// requires the endpoints in its configuration.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    external: Option<External>,
-}
-
-#[derive(Clone, Deserialize, Serialize)]
-struct External {
-    endpoints: Vec<String>,
 }
 
 /// Builds the `ClusterConfiguration` for `kubeadm config images list`, as YAML. It contains
@@ -101,14 +93,12 @@ mod tests {
         assert_eq!(given(configuration), expected);
     }
 
-    /// If etcd is external, Liftlock passes etcd's endpoints to `kubeadm config images list`, but
-    /// not etcd's certificates.
     #[test]
-    fn image_configuration_omits_the_certificates_of_an_external_etcd() {
+    fn image_configuration_omits_an_external_etcd() {
         let configuration = "apiVersion: kubeadm.k8s.io/v1beta3\nkind: ClusterConfiguration\nkubernetesVersion: v1.32.1\n\
                              dns: {}\netcd:\n  external:\n    caFile: /etc/ca.crt\n    endpoints: ['https://10.0.0.7:2379']\n";
         let given = given(configuration);
-        assert_eq!(given["etcd"], json!({"external": {"endpoints": ["https://10.0.0.7:2379"]}}));
+        assert_eq!(given["etcd"], json!({}));
         assert_eq!(given["dns"], json!({}));
     }
 

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::mem::MaybeUninit;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::os::fd::OwnedFd;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use camino::Utf8PathBuf;
 use liftlock_agent_host::lease::Permit;
 use liftlock_agent_host::{Around, Detour, HostResult, Layout, Route};
 use liftlock_proto::argv;
-use socket2::{Domain, Socket, Type};
+use socket2::{Domain, SockRef, Socket, Type};
 use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 use tokio::process::Command;
@@ -47,11 +48,22 @@ impl RealDetour {
 
 #[async_trait]
 impl Detour for RealDetour {
+    fn is_possible(&self) -> bool {
+        self.programs.find(&argv::nft_close_detour(Around::ApiServer)).is_ok()
+    }
+
     async fn is_open(&self, around: Around) -> bool {
-        let is_alive = |lifeline: &UnixStream| {
-            lifeline.try_read(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
-        };
-        self.lifelines.lock().await.get(&around).is_some_and(is_alive)
+        let is_silent =
+            |lifeline| waiting_bytes(lifeline).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
+        self.lifelines.lock().await.get(&around).is_some_and(is_silent)
+    }
+
+    async fn is_unreachable(&self, around: Around) -> bool {
+        self.lifelines
+            .lock()
+            .await
+            .get(&around)
+            .is_some_and(|lifeline| matches!(waiting_bytes(lifeline), Ok(1..)))
     }
 
     async fn open(&self, _: &Permit, around: Around, route: &Route) -> HostResult<()> {
@@ -73,6 +85,11 @@ impl Detour for RealDetour {
         }
         Ok(())
     }
+}
+
+/// 0 if the process has closed the detour, and 1 if it has done so because nobody could connect.
+fn waiting_bytes(lifeline: &UnixStream) -> io::Result<usize> {
+    SockRef::from(lifeline).peek(&mut [MaybeUninit::uninit()])
 }
 
 /// Starts the process, and waits until it accepts connections. Returns its address and its lifeline.

@@ -2,7 +2,7 @@
 //! `/etc/kubernetes/tmp/liftlock-<plan>-<node>-<UTC time>/` (0700):
 //!
 //! ```text
-//! etcd-snapshot.db     on control planes with a local etcd
+//! etcd-snapshot.db     on control planes
 //! etcd-snapshot.json   size, digest, revision and number of keys of the tested snapshot
 //! files/…              copies of files, below their absolute paths
 //! configmaps/*.yaml    on control planes

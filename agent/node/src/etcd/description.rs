@@ -10,7 +10,8 @@ use liftlock_proto::image::tag;
 use liftlock_proto::v1::EtcdDescription;
 use liftlock_proto::version::KubernetesVersion;
 
-use super::manifest::{client_url, stacked};
+use super::external::ExternalEtcd;
+use super::manifest::client_url;
 use crate::backup::rehearsal;
 use crate::control_plane_folders::{self, EtcdFolders};
 use crate::static_pod::StaticPod;
@@ -53,32 +54,12 @@ async fn required(host: &Host, pod: &str) -> HostResult<StaticPod> {
     })
 }
 
-/// The URLs of an external etcd, which kubeadm does not manage. Returns `None` if etcd is a static
-/// pod on this node, or if the node has neither an etcd manifest nor an API server manifest.
-async fn external(host: &Host) -> HostResult<Option<String>> {
-    let (files, layout) = (host.files.as_ref(), &host.layout);
-    if StaticPod::read(files, layout, "etcd").await?.is_some() {
-        return Ok(None);
-    }
-    let Some(api_server) = StaticPod::read(files, layout, "kube-apiserver").await? else {
-        return Ok(None);
-    };
-    let servers = api_server.required("etcd-servers")?;
-    // A local address does not prove that kubeadm manages etcd, because an external etcd may run on
-    // the same machine. So also check for etcd's server certificate, which kubeadm creates only for
-    // its own etcd.
-    let certificate = control_plane_folders::certificates(files, layout).await?.join("etcd/server.crt");
-    let is_external = !stacked(servers, api_server.flag("advertise-address"))
-        || !files.exists(&layout.at(certificate.as_str())).await?;
-    Ok(is_external.then(|| servers.to_owned()))
-}
-
 async fn configured(host: &Host, description: &mut EtcdDescription) -> HostResult<()> {
-    if let Some(servers) = external(host).await? {
+    if let Some(external) = ExternalEtcd::find(host.files.as_ref(), &host.layout).await? {
         return Err(HostError::Malformed {
-            what: format!("Liftlock cannot restore the etcd at {servers}"),
-            why: "this is an external etcd, which Liftlock does not back up. Hint: Restore it from a backup \
-                  of your own"
+            what: format!("Liftlock cannot restore the etcd at {}", external.urls.join(",")),
+            why: "this is an external etcd, so Liftlock does not know how its members start. Hint: Restore it \
+                  with the tool that has set it up. `liftlock backups list` shows the snapshots that Liftlock has"
                 .to_owned(),
         });
     }

@@ -3,15 +3,22 @@
 use liftlock_agent_host::Host;
 use liftlock_proto::argv;
 
+use super::external::ExternalEtcd;
 use super::manifest::{DEFAULT_CLIENT_URL, client_url};
 use crate::control_plane_folders;
 use crate::static_pod::StaticPod;
 
 /// Builds the beginning of an `etcdctl` command for the etcd member on the node `node`. The
 /// operator appends a subcommand such as `member list`. The command uses kubectl to run etcdctl in
-/// etcd's pod, so it works on every machine with kubectl.
+/// etcd's pod, so it works on every machine with kubectl. An external etcd has no pod, so its command
+/// is for the node itself.
 pub async fn command(host: &Host, node: &str) -> String {
     let (files, layout) = (host.files.as_ref(), &host.layout);
+    if let Ok(Some(ExternalEtcd { urls, ca, identity })) = ExternalEtcd::find(files, layout).await {
+        let ca = ca.map(|ca| format!(" --cacert={ca}")).unwrap_or_default();
+        let identity = identity.map(|(certificate, key)| format!(" --cert={certificate} --key={key}"));
+        return format!("etcdctl --endpoints={}{ca}{}", urls.join(","), identity.unwrap_or_default());
+    }
     // If etcd's manifest or the certificates' folder cannot be found, build the command with
     // kubeadm's defaults. Such a command helps the operator more than no command.
     let etcd = StaticPod::read(files, layout, "etcd").await.ok().flatten();

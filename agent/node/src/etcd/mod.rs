@@ -3,4 +3,5 @@
 pub mod description;
 pub mod downgrade;
 pub mod etcdctl;
+pub mod external;
 pub mod manifest;

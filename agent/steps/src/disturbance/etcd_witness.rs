@@ -101,8 +101,14 @@ fn key_of(node: &str) -> String {
     format!("/liftlock/witness/{node}")
 }
 
+/// Whether this plan, going in this direction, has yet to disturb the control plane `node`.
+pub(super) async fn restarts_later(cx: &Context, node: &str, direction: Direction) -> bool {
+    let is_changed = last_direction(cx, node).await == Some(Direction::Upgrade);
+    is_changed != (direction == Direction::Upgrade)
+}
+
 /// Why this plan has last restarted the member of `node`. `None` if it has not, or if that is unknown.
-pub(super) async fn last_direction(cx: &Context, node: &str) -> Option<Direction> {
+async fn last_direction(cx: &Context, node: &str) -> Option<Direction> {
     let witness: Witness =
         serde_json::from_slice(&cx.host.etcd.get(&key_of(node)).await.ok()?.value?).ok()?;
     (witness.backup.parse::<BackupName>().ok()?.plan == cx.plan).then_some(if witness.is_of_rollback {

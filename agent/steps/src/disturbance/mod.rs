@@ -12,6 +12,7 @@
 mod etcd_detour;
 mod etcd_witness;
 mod heartbeat;
+mod kube_vip;
 mod out_of_service;
 pub(crate) mod quorum;
 
@@ -120,10 +121,10 @@ impl Disturbance {
             // Before 1.36, kubeadm waits only 15 s for its Job. A leader on this node could take longer
             // to watch the restarted API server again, so it must make way for another.
             Self::Kubeadm { creates_job: true } => {
-                out_of_service::send_clients_away(cx, &controllers::LEADERS).await?;
+                out_of_service::send_clients_away(cx, direction, &controllers::LEADERS).await?;
                 controllers::wait_for_leaders(cx).await?;
             }
-            _ => out_of_service::send_clients_away(cx, &[]).await?,
+            _ => out_of_service::send_clients_away(cx, direction, &[]).await?,
         }
         match (direction, self) {
             (Direction::Rollback, _) => etcd_witness::write_for_rollback(cx).await?,
@@ -131,7 +132,7 @@ impl Disturbance {
             (Direction::Upgrade, _) => etcd_witness::write(cx).await?,
         }
         if self == Self::Machine {
-            out_of_service::shut_down(cx).await?;
+            out_of_service::shut_down(cx, direction).await?;
         }
         Ok(())
     }
@@ -154,6 +155,7 @@ impl Disturbance {
             self.wait_until_back(cx, direction).await
         });
         let ended = heartbeat::kept_during(cx, all).await;
+        out_of_service::warn_if_unreachable(cx).await;
         if direction == Direction::Upgrade { etcd_witness::explain(cx, ended).await } else { ended }
     }
 

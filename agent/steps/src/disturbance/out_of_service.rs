@@ -19,15 +19,12 @@ use liftlock_agent_node::graceful_shutdown;
 use liftlock_agent_node::static_pod::StaticPod;
 
 use super::etcd_witness::{self, Direction};
+use super::kube_vip;
 use super::quorum::healthy;
 use crate::components::kubelet;
 use crate::components::static_pods::{self, Manifest};
 
 const API_SERVER: &str = "kube-apiserver";
-
-/// kube-vip would lose its lease without the local API server, and the virtual IP would have no
-/// owner until the lease expires. When it is stopped, it hands the address over.
-const KUBE_VIP: &str = "kube-vip";
 
 /// How long requests may take to finish, unless the server has settings for its shutdown. It never
 /// exits earlier, because it also waits for watches, which do not end.
@@ -35,21 +32,26 @@ const GRACE: Duration = Duration::from_secs(5);
 
 /// Takes this node out of service, if it is a control plane that others can stand in for. The
 /// components in `also` restart together with the API server. Fails only if the lease is lost.
-pub(super) async fn send_clients_away(cx: &Context, also: &[&str]) -> Result<(), StepFailure> {
-    let work = async { if open_detour(cx).await? { dismiss_clients(cx, also).await } else { Ok(()) } };
+pub(super) async fn send_clients_away(
+    cx: &Context,
+    direction: Direction,
+    also: &[&str],
+) -> Result<(), StepFailure> {
+    let work =
+        async { if open_detour(cx).await? { dismiss_clients(cx, direction, also).await } else { Ok(()) } };
     or_warn(cx, work.await)
 }
 
 /// Stops the kubelet and every container, the API server before its etcd. Use this if the node cannot
 /// pass clients on, as in a reboot. The server then leaves its Service, and refuses connections.
-pub(super) async fn shut_down(cx: &Context) -> Result<(), StepFailure> {
+pub(super) async fn shut_down(cx: &Context, direction: Direction) -> Result<(), StepFailure> {
     kubelet::stop(cx).await?;
     let work = async {
         if let Some(pod) = StaticPod::read(cx.host.files.as_ref(), &cx.host.layout, API_SERVER).await? {
             if let Some(detour) = &cx.host.detour {
                 detour.close(Around::ApiServer).await?;
             }
-            stop(cx, &[KUBE_VIP], GRACE).await?;
+            cx.timed(TimeSpent::Wait, kube_vip::step_down(cx, direction)).await?;
             stop(cx, &[API_SERVER], graceful_shutdown::needed_grace(&pod).unwrap_or(GRACE)).await?;
         }
         Ok(())
@@ -61,6 +63,21 @@ pub(super) async fn shut_down(cx: &Context) -> Result<(), StepFailure> {
 /// Opens the detour again after a crash. Use this if the static pods may already be restarting.
 pub(super) async fn resume(cx: &Context) -> Result<(), StepFailure> {
     or_warn(cx, open_detour(cx).await.map(drop))
+}
+
+/// Tells the operator if the detour has closed itself.
+pub(super) async fn warn_if_unreachable(cx: &Context) {
+    if let Some(detour) = &cx.host.detour
+        && detour.is_unreachable(Around::ApiServer).await
+    {
+        let text = format!(
+            "requests to the API may fail while {} is changed. Cause: other machines could not connect to its \
+             detour, so the detour has closed. Hint: With Cilium, set net.ipv4.conf.all.src_valid_mark to 0. Hint: \
+             Or set `api-detour = false` in /etc/liftlock/agent.toml",
+            cx.node
+        );
+        cx.reporter.warn(cx.step, &text);
+    }
 }
 
 /// Makes another member the leader, if this node's member leads. Fails only if the lease is lost.
@@ -92,8 +109,7 @@ async fn next_leader<'a>(
     let mut candidates = Vec::new();
     for member in members {
         if !member.local && !member.learner && healthy(member).is_ok() {
-            let is_changed = etcd_witness::last_direction(cx, &member.name).await == Some(Direction::Upgrade);
-            candidates.push((is_changed != (direction == Direction::Upgrade), member));
+            candidates.push((etcd_witness::restarts_later(cx, &member.name, direction).await, member));
         }
     }
     candidates
@@ -105,7 +121,10 @@ async fn next_leader<'a>(
 /// Returns whether this call has opened the detour.
 async fn open_detour(cx: &Context) -> Result<bool, StepFailure> {
     let Some(detour) = &cx.host.detour else { return Ok(false) };
-    if detour.is_open(Around::ApiServer).await || !static_pods::is_control_plane(cx).await? {
+    if detour.is_open(Around::ApiServer).await
+        || detour.is_unreachable(Around::ApiServer).await
+        || !static_pods::is_control_plane(cx).await?
+    {
         return Ok(false);
     }
     let mut route = match cx.host.kube.route_to_other_api_servers().await {
@@ -126,7 +145,7 @@ async fn open_detour(cx: &Context) -> Result<bool, StepFailure> {
 }
 
 /// Restarts the API server, so that its clients reconnect and take the detour.
-async fn dismiss_clients(cx: &Context, also: &[&str]) -> Result<(), StepFailure> {
+async fn dismiss_clients(cx: &Context, direction: Direction, also: &[&str]) -> Result<(), StepFailure> {
     let version = Manifest::read(cx, API_SERVER).await?.and_then(|manifest| manifest.version());
     let pod = StaticPod::read(cx.host.files.as_ref(), &cx.host.layout, API_SERVER).await?;
     let Some((version, pod)) = version.zip(pod) else { return Ok(()) };
@@ -137,7 +156,8 @@ async fn dismiss_clients(cx: &Context, also: &[&str]) -> Result<(), StepFailure>
         return Ok(());
     }
     cx.reporter.line(cx.step, "restarting this node's API server, so that its clients reconnect");
-    stop(cx, &[&[KUBE_VIP], also].concat(), GRACE).await?;
+    cx.timed(TimeSpent::Wait, kube_vip::step_down(cx, direction)).await?;
+    stop(cx, also, GRACE).await?;
     stop(cx, &[API_SERVER], graceful_shutdown::needed_grace(&pod).unwrap_or(GRACE)).await?;
     static_pods::wait_for_own_api_server(cx).await
 }

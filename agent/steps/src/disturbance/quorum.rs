@@ -11,6 +11,7 @@ use liftlock_agent_node::etcd::etcdctl;
 use liftlock_proto::message;
 
 use crate::components::static_pods;
+use crate::progress::earlier_steps::EXTERNAL_ETCD_SNAPSHOT;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Quorum {
@@ -30,9 +31,8 @@ impl Quorum {
     /// once the previous node's etcd member has restarted.
     pub(crate) async fn check_once(self, cx: &Context, backup: Option<&Backup>) -> Result<(), StepFailure> {
         if !static_pods::etcd_is_local(cx, backup).await? {
-            // kubeadm does not touch an external etcd, so the upgrade does not stop any etcd
-            // member.
-            return Ok(());
+            // kubeadm does not touch an external etcd, but a reboot stops a member that runs on the node.
+            return if EXTERNAL_ETCD_SNAPSHOT.has_started(cx) { check_external(cx).await } else { Ok(()) };
         }
         let (members, alarms) = (cx.host.etcd.members().await?, cx.host.etcd.alarms().await?);
         self.judge(&members, &alarms, &etcdctl::command(&cx.host, cx.node.as_str()).await)
@@ -41,41 +41,14 @@ impl Quorum {
     /// Waits until the gate for etcd's quorum opens. Fails at once if the gate cannot open without
     /// an operator's help.
     pub(crate) async fn wait(self, cx: &Context, backup: Option<&Backup>) -> Result<(), StepFailure> {
-        let clock = &cx.host.clock;
-        let deadline = clock.monotonic() + OPENS_WITHIN;
-        let mut last_logged = String::new();
-        loop {
-            let why = match self.check_once(cx, backup).await {
-                Err(failure @ StepFailure::Refused(_)) => return Err(failure),
-                Err(failure) if clock.monotonic() < deadline => message::without_hints(&failure.to_string()),
-                ended => return ended,
-            };
-            if why != last_logged {
-                cx.reporter.line(
-                    cx.step,
-                    &format!(
-                        "waiting up to 5 min until this node's etcd member can be stopped safely. \
-                         Cause: {why}"
-                    ),
-                );
-                last_logged = why;
-            }
-            clock.sleep(POLL_INTERVAL).await;
-        }
+        wait_until(cx, "this node's etcd member can be stopped safely", || self.check_once(cx, backup)).await
     }
 
     /// Decides from etcd's answers whether the gate is open. The etcd members may differ by one
     /// minor version, as they do during an etcd upgrade. `etcdctl` is the command that error
     /// messages suggest to operators.
     fn judge(self, members: &[EtcdMember], alarms: &[String], etcdctl: &str) -> Result<(), StepFailure> {
-        if !alarms.is_empty() {
-            let hints = alarm_hints(alarms, etcdctl);
-            return Err(StepFailure::Refused(format!(
-                "etcd has an active alarm ({}){hints}. Hint: When the alarm is gone, run `liftlock retry` \
-                 for the failed node",
-                alarms.join(", ")
-            )));
-        }
+        refuse_alarms(alarms, etcdctl)?;
         if let Some(learner) = members.iter().find(|member| member.learner) {
             return Err(StepFailure::Refused(format!(
                 "the agent cannot continue while etcd member {0} is a learner (a member without a vote). \
@@ -115,6 +88,59 @@ impl Quorum {
             ),
         }))
     }
+}
+
+/// Waits until an external etcd has only healthy members. Fails at once if it has an alarm.
+pub(crate) async fn wait_for_external(cx: &Context) -> Result<(), StepFailure> {
+    wait_until(cx, "the external etcd is healthy", || check_external(cx)).await
+}
+
+async fn check_external(cx: &Context) -> Result<(), StepFailure> {
+    let (members, alarms) = (cx.host.etcd.members().await?, cx.host.etcd.alarms().await?);
+    refuse_alarms(&alarms, &etcdctl::command(&cx.host, cx.node.as_str()).await)?;
+    members.iter().try_for_each(|member| {
+        healthy(member).map_err(|why| {
+            StepFailure::Unproven(format!(
+                "the member {} of the external etcd is not healthy. Cause: {why}. Hint: Repair the member, then \
+                 run `liftlock retry {}`",
+                name(member),
+                cx.node
+            ))
+        })
+    })
+}
+
+/// Repeats `check` until it passes or refuses, for at most [`OPENS_WITHIN`].
+async fn wait_until<Check>(cx: &Context, goal: &str, check: impl Fn() -> Check) -> Result<(), StepFailure>
+where
+    Check: Future<Output = Result<(), StepFailure>>,
+{
+    let clock = &cx.host.clock;
+    let deadline = clock.monotonic() + OPENS_WITHIN;
+    let mut last_logged = String::new();
+    loop {
+        let why = match check().await {
+            Err(failure @ StepFailure::Refused(_)) => return Err(failure),
+            Err(failure) if clock.monotonic() < deadline => message::without_hints(&failure.to_string()),
+            ended => return ended,
+        };
+        if why != last_logged {
+            cx.reporter.line(cx.step, &format!("waiting up to 5 min until {goal}. Cause: {why}"));
+            last_logged = why;
+        }
+        clock.sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn refuse_alarms(alarms: &[String], etcdctl: &str) -> Result<(), StepFailure> {
+    if alarms.is_empty() {
+        return Ok(());
+    }
+    Err(StepFailure::Refused(format!(
+        "etcd has an active alarm ({}){}. Hint: When the alarm is gone, run `liftlock retry` for the failed node",
+        alarms.join(", "),
+        alarm_hints(alarms, etcdctl)
+    )))
 }
 
 /// Whether etcd works only thanks to this node's member, although it is large enough to spare one.

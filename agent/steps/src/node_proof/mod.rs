@@ -20,6 +20,7 @@ use liftlock_proto::message::without_hints;
 use serde::{Deserialize, Serialize};
 
 use self::needs::{Need, Patience, Trial};
+pub use self::probe_pod::can_start_probe;
 pub(crate) use self::probe_pod::remove_leftover;
 use crate::components::kubelet;
 use crate::progress::api::retry_transient;

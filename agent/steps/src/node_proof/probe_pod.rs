@@ -3,7 +3,7 @@
 
 use camino::Utf8PathBuf;
 use liftlock_agent_engine::context::Context;
-use liftlock_agent_host::HostResult;
+use liftlock_agent_host::{Host, HostResult};
 use liftlock_agent_node::kubelet::Settings;
 use serde_json::json;
 
@@ -32,7 +32,7 @@ impl ProbePod {
     ) -> HostResult<Result<Self, &'static str>> {
         let images = retry_transient(cx, || cx.host.runtime.image_store()).await?.sizes;
         let name = format!("{NAME}-{:x}", cx.host.clock.unix_ms());
-        Ok(match (manifest(cx, kubelet).await, images.into_keys().find(|image| is_pause(image))) {
+        Ok(match (manifest(&cx.host, kubelet).await, images.into_keys().find(|image| is_pause(image))) {
             _ if free_pods < FREE_PODS => Err("the node is full"),
             (None, _) => Err("the kubelet has no folder for static pods"),
             (_, None) => Err("the node has no image named pause"),
@@ -81,7 +81,7 @@ impl ProbePod {
 pub(crate) async fn remove_leftover(cx: &Context) -> HostResult<()> {
     // No probe starts without these settings. The steps that need them say what is wrong.
     let Ok(kubelet) = Settings::now(&cx.host).await else { return Ok(()) };
-    match manifest(cx, &kubelet).await {
+    match manifest(&cx.host, &kubelet).await {
         Some(path) if cx.host.files.exists(&path).await? => {
             cx.host.files.remove_file(&cx.permit()?, &path).await
         }
@@ -89,8 +89,15 @@ pub(crate) async fn remove_leftover(cx: &Context) -> HostResult<()> {
     }
 }
 
+/// Whether the node has the folder and the image for the pod. Fails if the kubelet's settings or the
+/// images cannot be read.
+pub async fn can_start_probe(host: &Host) -> HostResult<bool> {
+    let has_image = host.runtime.image_store().await?.sizes.keys().any(|image| is_pause(image));
+    Ok(has_image && manifest(host, &Settings::now(host).await?).await.is_some())
+}
+
 /// `None` if the kubelet reads no manifests, or only a single file.
-async fn manifest(cx: &Context, kubelet: &Settings) -> Option<Utf8PathBuf> {
-    let folder = cx.host.layout.at(&kubelet.value("pod-manifest-path", "staticPodPath")?.0);
-    cx.host.files.list(&folder).await.is_ok().then(|| folder.join(format!("{NAME}.yaml")))
+async fn manifest(host: &Host, kubelet: &Settings) -> Option<Utf8PathBuf> {
+    let folder = host.layout.at(&kubelet.value("pod-manifest-path", "staticPodPath")?.0);
+    host.files.list(&folder).await.is_ok().then(|| folder.join(format!("{NAME}.yaml")))
 }

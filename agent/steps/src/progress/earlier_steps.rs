@@ -13,14 +13,22 @@ pub(crate) struct Earlier<State>(&'static str, PhantomData<State>);
 
 /// Captures the workloads that it displaces. A plain drain and earlier releases capture none.
 pub(crate) const DRAIN: Earlier<Option<Vec<WorkloadHealth>>> = Earlier("drain", PhantomData);
+/// Starts only if the operator has left the external etcd to Liftlock.
+pub(crate) const EXTERNAL_ETCD_SNAPSHOT: Earlier<()> = Earlier("external-etcd-snapshot", PhantomData);
 pub(crate) const KUBEADM_JOIN: Earlier<()> = Earlier("kubeadm-join", PhantomData);
 pub(crate) const RESTART_KUBELET: Earlier<()> = Earlier("restart-kubelet", PhantomData);
 /// Captures whether Liftlock had cordoned the node.
 pub(crate) const RESTORE_SCHEDULABILITY: Earlier<bool> = Earlier("restore-schedulability", PhantomData);
 
 /// The steps that change nothing that a backup holds.
-const BEFORE_CHANGES: [&str; 5] =
-    ["etcd-quorum-gate", "etcd-snapshot", "back-up-node", "run-hooks-before", "seal-protected-paths"];
+const BEFORE_CHANGES: [&str; 6] = [
+    "etcd-quorum-gate",
+    "etcd-snapshot",
+    "external-etcd-snapshot",
+    "back-up-node",
+    "run-hooks-before",
+    "seal-protected-paths",
+];
 
 impl<State: DeserializeOwned> Earlier<State> {
     /// Whether the step has started under any lease of this plan.

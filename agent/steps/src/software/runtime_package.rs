@@ -5,7 +5,8 @@ use liftlock_agent_host::{Build, Host, HostResult};
 use liftlock_agent_node::packages::minor::{
     PerMinorSource, Project, minors_of, sources_of, switched_to_minor,
 };
-use liftlock_proto::maintenance::WantedRuntime;
+use liftlock_proto::maintenance::{WantedRuntime, release_numbers};
+use liftlock_proto::v1::RuntimeOffer;
 use liftlock_proto::version::KubernetesVersion;
 
 use crate::progress::waiting::some_of;
@@ -14,21 +15,44 @@ use crate::progress::waiting::some_of;
 pub(crate) const CONTAINERD: [&str; 3] = ["containerd.io", "containerd", "moby-containerd"];
 pub(crate) const CRI_O: &str = "cri-o";
 
+/// Where containerd's own archive puts it. systemd then prefers the archive's unit to the package's.
+const FROM_AN_ARCHIVE: &str = "/usr/local/bin/containerd";
+
 /// The package of the runtime that the kubelet uses.
 pub(crate) async fn installed(host: &Host) -> Result<Build, StepFailure> {
-    let runtime = host.runtime.status().await?.name;
-    let names: &[&str] = match runtime.as_str() {
+    find(host).await?.ok_or_else(|| {
+        StepFailure::Refused(format!(
+            "this node's runtime comes from none of the packages {}, {CRI_O}. Hint: Upgrade it with the tool that \
+             has installed it, or with a hook",
+            CONTAINERD.join(", ")
+        ))
+    })
+}
+
+async fn find(host: &Host) -> HostResult<Option<Build>> {
+    let running = host.runtime.status().await?;
+    let names: &[&str] = match running.name.as_str() {
         "containerd" => &CONTAINERD,
         CRI_O => &[CRI_O],
         _ => &[],
     };
-    host.system_packages.first_installed(names).await?.ok_or_else(|| {
-        StepFailure::Refused(format!(
-            "this node's runtime {runtime} comes from none of the packages {}, {CRI_O}. Hint: Upgrade it with \
-             the tool that has installed it, or with a hook",
-            CONTAINERD.join(", ")
-        ))
-    })
+    let Some(build) = host.system_packages.first_installed(names).await? else { return Ok(None) };
+    let is_unused = release_numbers(&build.version) != release_numbers(&running.version)
+        && build.name != CRI_O
+        && host.files.exists(&host.layout.at(FROM_AN_ARCHIVE)).await?;
+    Ok((!is_unused).then_some(build))
+}
+
+/// What the package lists offer for the node's runtime. Fails if the runtime or the package manager does
+/// not answer.
+pub async fn runtime_offer(host: &Host) -> HostResult<RuntimeOffer> {
+    let Some(build) = find(host).await? else { return Ok(RuntimeOffer::default()) };
+    let mut versions = Vec::new();
+    if sources(host, &build).await?.is_empty() {
+        let newer = host.system_packages.newer_than(&build).await?;
+        versions.extend([build.version].into_iter().chain(newer.into_iter().map(|build| build.version)));
+    }
+    Ok(RuntimeOffer { package: build.name, versions })
 }
 
 /// The systemd service that this package installs.

@@ -8,6 +8,12 @@ use liftlock_proto::message;
 
 pub(crate) const MIB: u64 = 1 << 20;
 
+/// The bytes for a snapshot of a database of this size, for its trial restore, and for the write-ahead
+/// log that this restore creates.
+pub(crate) fn room_for_a_snapshot(database: u64) -> u64 {
+    2 * database + 64 * MIB
+}
+
 /// The free disk space that one folder needs.
 pub(crate) struct Need {
     pub(crate) path: Utf8PathBuf,

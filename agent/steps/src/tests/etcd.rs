@@ -152,3 +152,50 @@ fn control_planes_with_external_etcd_are_upgraded_and_rolled_back() {
         same(&leased, &before, "with an external etcd");
     }
 }
+
+/// The first of three control planes, whose plan backs up an external etcd.
+fn with_external_etcd() -> Leased {
+    let twin = Twin::new(shape(3, 1));
+    twin.world().run_etcd_elsewhere();
+    let mut leased = Leased::new(&twin, "cp1", Role::FirstControlPlane);
+    leased.steps.splice(..2, [Step::ExternalEtcdSnapshot {}]);
+    leased
+}
+
+#[test]
+fn backup_of_a_control_plane_has_a_snapshot_of_the_external_etcd() {
+    let mut leased = with_external_etcd();
+    leased.carry_all();
+    let [backup] = &leased.backups()[..] else { panic!("{:?}", leased.backups()) };
+    for file in ["etcd-snapshot.db", "etcd-snapshot.json", "index.json"] {
+        assert!(leased.read(backup.join(file)).is_some(), "{file}");
+    }
+}
+
+#[test]
+fn silent_member_of_an_external_etcd_stops_the_node_before_any_change() {
+    let mut leased = with_external_etcd();
+    leased.twin.world().external_etcd[2] = false;
+    assert!(leased.fail("external-etcd-snapshot").contains("etcd3 of the external etcd is not healthy"));
+    assert_eq!(leased.backups(), [] as [camino::Utf8PathBuf; 0]);
+}
+
+#[test]
+fn snapshot_of_an_external_etcd_does_not_fill_the_disk() {
+    let mut leased = with_external_etcd();
+    leased.mount("/etc", 1 << 20);
+    assert!(leased.fail("external-etcd-snapshot").contains("no room for a snapshot"));
+}
+
+/// Kubespray runs the members on the control planes.
+// Invariant: ETCD-1
+#[test]
+fn control_plane_does_not_reboot_if_a_member_of_the_external_etcd_has_failed_since_the_snapshot() {
+    let mut leased = with_external_etcd();
+    leased.steps.truncate(3);
+    leased.carry_all();
+    leased.twin.world().external_etcd[2] = false;
+    leased.steps.push(Step::Reboot { only_if_needed: false, allow_api_outage: false });
+    let why = leased.carry_from(3).unwrap_err();
+    assert!(format!("{why:?}").contains("etcd3 of the external etcd"), "{why:?}");
+}

@@ -62,6 +62,43 @@ fn kube_vip_stops_after_the_detour_opens_and_before_the_api_server() {
     assert!(order.map(at).is_sorted(), "{changes:?}");
 }
 
+#[test]
+fn address_of_kube_vip_goes_to_a_control_plane_that_is_done() {
+    const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/plndr-cp-lock";
+    let owner_after = |owner: &str, with_kube_vip: &[&str]| {
+        let twin = Twin::new(shape(3, 1));
+        let mut leased = Leased::new(&twin, "cp3", Role::FirstControlPlane);
+        leased.carry_all();
+        let mut leased = Leased::new(&twin, "cp1", Role::ControlPlane);
+        leased.meddle(|machine| {
+            let container = machine.containers["kube-scheduler"].clone();
+            machine.containers.insert("kube-vip".to_owned(), container)
+        });
+        let put = |path: &str, object| leased.twin.world().cluster.stored.put(path, Some("kube-vip"), object);
+        put(LEASE, json!({"metadata": {}, "spec": {"holderIdentity": owner}}));
+        for node in with_kube_vip {
+            let pod = json!({"metadata": {}, "status": {"containerStatuses": [{"state": {"running": {}}}]}});
+            put(&format!("/api/v1/namespaces/kube-system/pods/kube-vip-{node}"), pod);
+        }
+        leased.carry_all();
+        leased.twin.world().cluster.stored.get(LEASE).unwrap()["spec"]["holderIdentity"].clone()
+    };
+    assert_eq!(owner_after("cp1", &["cp2", "cp3"]), "cp3");
+    assert_eq!(owner_after("cp1", &["cp2"]), "cp2");
+    assert_eq!(owner_after("cp2", &["cp2", "cp3"]), "cp2");
+    assert_eq!(owner_after("cp1", &[]), "cp1");
+}
+
+// Invariant: API-2
+#[test]
+fn detour_that_nobody_can_reach_stays_closed_with_a_warning() {
+    let mut leased = first_of(3);
+    leased.twin.world().closed_detours.insert("cp1".to_owned());
+    leased.carry_all();
+    assert_eq!(leased.count("open the detour"), 0);
+    leased.reported("other machines could not connect to its detour");
+}
+
 // Invariant: API-2
 #[test]
 fn only_control_plane_keeps_its_clients() {

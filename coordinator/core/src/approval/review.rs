@@ -104,6 +104,7 @@ fn is_step_allowed(step: &Step, planned: &PlannedNode, plan: &Plan) -> bool {
         Step::RefreshPackages {}
         | Step::MeasureSpace { .. }
         | Step::EtcdSnapshot {}
+        | Step::ExternalEtcdSnapshot {}
         | Step::BackUpNode { .. }
         | Step::SealProtectedPaths {}
         | Step::RestoreSchedulability {}

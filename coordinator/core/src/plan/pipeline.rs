@@ -19,9 +19,9 @@ use crate::plan::gates::{self, Causes, Occasion};
 use crate::plan::pools::{self, Arrangement, pool_of};
 use crate::plan::refusal::Refusal;
 use crate::plan::seal::seal;
-use crate::plan::sequence::{with_switched_repository, without_etcd};
+use crate::plan::sequence::with_switched_repository;
 use crate::plan::situation::{Candidate, Situation};
-use crate::plan::{addons, blocked, hook_steps, strategy};
+use crate::plan::{addons, blocked, external_etcd, hook_steps, strategy};
 
 /// The report about the cluster. If there is none, the gates for single machines may say why.
 pub(super) fn cluster<'a>(
@@ -100,9 +100,7 @@ impl<'a> Draft<'a> {
         if self.policy.skips_drain(node.name) {
             steps.retain(|step| !matches!(step, Step::Drain { .. } | Step::RestoreSchedulability {}));
         }
-        if self.situation.cluster().is_some_and(gates::has_external_etcd) {
-            steps = without_etcd(steps);
-        }
+        let steps = external_etcd::fitted(steps, self.situation, self.policy);
         self.nodes.push(PlannedNode {
             // A node that is down already must not wait for its pool's budget, or count as a canary.
             place: self.arrangement.place(node.name).filter(|_| !node.excused),

@@ -42,16 +42,9 @@ pub fn with_switched_repository(mut steps: Vec<Step>, version: KubernetesVersion
     steps
 }
 
-/// Removes the steps that check and back up etcd. A cluster with an external etcd does not need
-/// them: the upgrade stops no etcd member, and whoever runs the external etcd makes its backups.
-pub fn without_etcd(mut steps: Vec<Step>) -> Vec<Step> {
-    steps.retain(|step| !matches!(step, Step::EtcdQuorumGate { .. } | Step::EtcdSnapshot {}));
-    steps
-}
-
 /// Whether the plan is for a cluster with an external etcd. Returns true if the plan backs up a
-/// control plane without taking a snapshot of etcd there. Returns false if the plan backs up no
-/// control plane.
+/// control plane without taking a snapshot of its own member. Returns false if the plan backs up
+/// no control plane.
 pub fn is_for_external_etcd(plan: &Plan) -> bool {
     let backs_up_only_itself = |node: &PlannedNode| {
         let has = |wanted: fn(&Step) -> bool| node.steps.iter().any(wanted);

@@ -148,7 +148,7 @@ mod tests {
 
     use super::*;
     use crate::fixtures::{self, planned};
-    use crate::plan::sequence::{under_lease, without_etcd};
+    use crate::plan::sequence::under_lease;
 
     fn plan(from: &str, to: &str, roles: &[(&str, Role)]) -> Plan {
         let to_version: KubernetesVersion = to.parse().unwrap();
@@ -204,7 +204,9 @@ mod tests {
     fn external_etcd_does_not_prevent_a_rollback() {
         let mut plan = plan("v1.33.4", "v1.34.1", &WHOLE);
         for node in &mut plan.nodes {
-            node.steps = without_etcd(std::mem::take(&mut node.steps));
+            if node.role.is_control_plane() {
+                node.steps.splice(..2, [Step::ExternalEtcdSnapshot {}]);
+            }
         }
         assert_eq!(point_of_no_return(&plan), at("verify-control-plane", Cause::ApiMinor));
         for node in &plan.nodes {

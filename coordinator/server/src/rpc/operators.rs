@@ -186,7 +186,7 @@ impl OperatorService for Operators {
         let raised_by_hand = path.as_ref().map(|_| self.keeper.raised_by_hand()).unwrap_or_default();
         let (terms, signer_keys) = path.as_ref().map(|path| self.keeper.terms_for(path)).unzip();
         let coordinator_note = path.as_ref().and_then(|path| self.keeper.coordinator_note(path));
-        let reboot_notes = path.as_ref().map(|path| self.keeper.reboot_notes(path)).unwrap_or_default();
+        let limits = path.as_ref().map(|path| self.keeper.limits_of(path)).unwrap_or_default();
         let names = |nodes: Vec<NodeName>| nodes.into_iter().map(Into::into).collect();
         let edits = edits.into_iter().map(|(edit, nodes)| edit.on_nodes(names(nodes))).collect();
         let (plan, onward) = path.map_or((None, Vec::new()), |Path { first, onward }| {
@@ -209,7 +209,7 @@ impl OperatorService for Operators {
             knows_sparing: true,
             signatures_required: self.keeper.signatures_required(),
             coordinator_note: coordinator_note.unwrap_or_default(),
-            reboot_notes,
+            limits,
         }))
     }
 

@@ -551,7 +551,7 @@ async fn etcd_snapshot_is_complete_and_ends_with_its_checksum() {
 }
 
 #[tokio::test]
-async fn agent_does_not_read_the_members_of_an_external_etcd() {
+async fn agent_does_not_read_a_local_member_that_the_api_server_does_not_use() {
     let place = Place::new(1, 0).await;
     let manifest = place.tree("cp1").manifest("kube-apiserver");
     let text = fs::read_to_string(&manifest).unwrap();

@@ -11,17 +11,11 @@ use liftlock_agent_node::protect::rules::Rules;
 use liftlock_proto::packages::{PackageManager, PackageSource};
 use liftlock_proto::plan::Role;
 
-use crate::software::space::{MIB, Need, require_space, too_full};
+use crate::software::space::{MIB, Need, require_space, room_for_a_snapshot, too_full};
 
 /// The number of copies of etcd's data that kubeadm may make during an upgrade. kubeadm makes one
 /// copy in every run and never removes it. The value allows for two runs.
 const KUBEADMS_COPIES_OF_ETCD: u64 = 2;
-/// The number of copies of etcd's data that Liftlock makes. One is the snapshot. The other comes
-/// from a trial restore of this snapshot.
-const OUR_COPIES_OF_ETCD: u64 = 2;
-/// The space in bytes for the write-ahead log that etcd creates during a trial restore of the
-/// snapshot.
-const REHEARSAL: u64 = 64 * MIB;
 /// The space for the manifests, certificates and `ConfigMap`s in a backup, in bytes.
 const BACKUP: u64 = 32 * MIB;
 /// The free space to leave for the growth of etcd's data, in bytes. For example, etcd preallocates
@@ -69,14 +63,14 @@ impl MeasureSpace {
         let files = &host.files;
         let etcd = layout.at(control_plane_folders::etcd(files.as_ref(), layout).await?.data.as_str());
         // Count etcd's data only if etcd runs as a static pod. An external etcd may run on the same
-        // machine, but neither kubeadm nor the agent copies its data.
+        // machine, but kubeadm does not copy it, and its snapshot's own step checks the space.
         let is_local = files.exists(&layout.manifests().join("etcd.yaml")).await?;
         if self.role.is_control_plane() && is_local && files.exists(&etcd).await? {
             // If etcd's data folder is a symbolic link, kubeadm copies only the link. So do not
             // follow the link when computing the size of kubeadm's copies.
             backups += KUBEADMS_COPIES_OF_ETCD * files.size_of_tree(&etcd).await?;
             let etcd = files.resolve(&etcd).await?;
-            backups += OUR_COPIES_OF_ETCD * files.size_of_tree(&etcd).await? + REHEARSAL;
+            backups += room_for_a_snapshot(files.size_of_tree(&etcd).await?);
             needs.push(Need { path: etcd, bytes: ETCD_GROWTH });
         }
         needs.push(Need { path: layout.backups(), bytes: backups });

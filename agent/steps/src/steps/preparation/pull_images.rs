@@ -10,6 +10,7 @@ use futures::stream;
 use liftlock_agent_engine::context::PrepareContext;
 use liftlock_agent_engine::step::{Preparation, StepFailure};
 use liftlock_agent_host::{HostResult, ImageStore, Limits};
+use liftlock_agent_node::kubeadm_config::ClusterConfiguration;
 use liftlock_proto::argv;
 use liftlock_proto::message;
 use liftlock_proto::plan::Role;
@@ -48,6 +49,14 @@ pub(crate) struct PullImages {
 impl PullImages {
     fn wanted(&self, image: &str) -> bool {
         self.role.is_control_plane() || ON_WORKERS.contains(&base_name(image))
+    }
+
+    /// Fetches images that the upgrade can do without. `otherwise` says what their lack means.
+    async fn try_to_fetch(&self, cx: &PrepareContext, images: &[String], otherwise: &str) {
+        if let Err(error) = fetch_missing(cx, self.version, images).await {
+            let why = message::without_hints(&error.to_string());
+            cx.reporter.line(cx.step, &format!("{otherwise}. Cause: {why}"));
+        }
     }
 }
 
@@ -133,12 +142,15 @@ impl Preparation for PullImages {
     async fn run(&self, cx: &PrepareContext) -> Result<(), StepFailure> {
         let mut images = retry_in_preparation(cx, || cx.host.packages.images_of(self.version)).await?;
         images.retain(|image| self.wanted(image));
-        let (pause, needed): (Vec<_>, Vec<_>) = images.into_iter().partition(|image| is_pause(image));
-        fetch_missing(cx, self.version, &needed).await?;
-        if let Err(error) = fetch_missing(cx, self.version, &pause).await {
-            let why = message::without_hints(&error.to_string());
-            let text = format!("the container runtime must do with its own sandbox image. Cause: {why}");
-            cx.reporter.line(cx.step, &text);
+        let is_external = self.role.is_control_plane()
+            && retry_in_preparation(cx, || ClusterConfiguration::read(&cx.host)).await?.has_external_etcd();
+        let etcd: Vec<_> = images.extract_if(.., |image| is_external && base_name(image) == "etcd").collect();
+        let pause: Vec<_> = images.extract_if(.., |image| is_pause(image)).collect();
+        fetch_missing(cx, self.version, &images).await?;
+        self.try_to_fetch(cx, &pause, "the container runtime must do with its own sandbox image").await;
+        if self.role == Role::FirstControlPlane && !etcd.is_empty() {
+            self.try_to_fetch(cx, &etcd, "the rehearsal has no image to run a copy of the external etcd")
+                .await;
         }
         Ok(())
     }

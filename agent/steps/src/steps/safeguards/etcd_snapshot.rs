@@ -20,9 +20,16 @@ use liftlock_agent_node::etcd::etcdctl;
 
 use super::back_up_node::{choose_folder, chosen_folder};
 use crate::components::static_pods;
+use crate::disturbance::quorum;
 use crate::progress::api::retry_transient;
+use crate::software::space::{Need, room_for_a_snapshot, too_full};
 
-pub(crate) struct EtcdSnapshot;
+pub(crate) enum EtcdSnapshot {
+    /// Of the member on this node.
+    Stacked,
+    /// Of an external etcd, once all its members are healthy.
+    External,
+}
 
 impl EtcdSnapshot {
     /// Whether the snapshot on the disk is valid. `None` if there is no snapshot.
@@ -89,8 +96,7 @@ impl EtcdSnapshot {
 
 #[async_trait]
 impl StepRunner for EtcdSnapshot {
-    /// The step is done if the snapshot is valid, or if etcd is external. An external etcd needs no
-    /// snapshot, because it is not part of this node and kubeadm does not touch it.
+    /// The step is done if the snapshot is valid, or if it is for a member that this node lacks.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         let proof = match Folder::newest(cx).await? {
             Some(folder) => cx.timed(TimeSpent::Snapshot, Self::proven(cx, &folder)).await?,
@@ -98,7 +104,9 @@ impl StepRunner for EtcdSnapshot {
         };
         Ok(match proof {
             Some(false) => Observed::Partial,
-            None if static_pods::etcd_is_local(cx, None).await? => Observed::Absent,
+            None if matches!(self, Self::External) || static_pods::etcd_is_local(cx, None).await? => {
+                Observed::Absent
+            }
             Some(true) | None => Observed::Done,
         })
     }
@@ -108,6 +116,10 @@ impl StepRunner for EtcdSnapshot {
     }
 
     async fn run(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
+        if matches!(self, Self::External) {
+            cx.timed(TimeSpent::Wait, quorum::wait_for_external(cx)).await?;
+            require_room(cx).await?;
+        }
         let folder = chosen_folder(cx, pre)?;
         folder.create(cx).await?;
         cx.timed(TimeSpent::Snapshot, Self::take(cx, &folder)).await
@@ -123,6 +135,20 @@ impl StepRunner for EtcdSnapshot {
     fn policy(&self) -> StepPolicy {
         StepPolicy { attempts: 3, ..StepPolicy::default() }
     }
+}
+
+/// Only this step knows that the plan takes a snapshot of an external etcd, so `measure-space` leaves it out.
+async fn require_room(cx: &Context) -> Result<(), StepFailure> {
+    let members = cx.host.etcd.members().await?;
+    let largest = members.into_iter().filter_map(|member| Some(member.status.ok()?.db_size)).max();
+    let need =
+        Need { path: cx.host.layout.backups(), bytes: room_for_a_snapshot(largest.unwrap_or_default()) };
+    let Some(lack) = too_full(&cx.host, vec![need]).await?.pop() else { return Ok(()) };
+    Err(StepFailure::Refused(format!(
+        "there is no room for a snapshot of the external etcd: {lack}. Hint: Free some space, then run `liftlock \
+         retry {}`",
+        cx.node
+    )))
 }
 
 /// Whether a failed trial restore suggests that the snapshot is damaged. A lost lease, a killed

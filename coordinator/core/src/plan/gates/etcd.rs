@@ -6,9 +6,10 @@ use liftlock_proto::etcd_release::EtcdRelease;
 
 use super::Occasion::{Check, Maintenance, Renewal, Replacement, Undo, Upgrade};
 use super::{Acceptable, Finding, Gate, GateCheck, Needs, When};
-use crate::cluster::{ControlPlaneReport, Etcd, NOT_REPORTED};
+use crate::cluster::{ControlPlaneReport, Etcd};
 use crate::lists::{listed, listed_if_any};
 use crate::plan::etcd_minors::{members_too_old_for, pin_that_breaks};
+use crate::plan::external_etcd::{self, has_external_etcd, query_error};
 use crate::plan::sequence;
 
 /// The gate `etcd-space` is closed if etcd's database uses more than this percentage of its quota.
@@ -19,24 +20,37 @@ const FULL_PERCENT: u64 = 80;
 /// 5 s is too short for a large database.
 const DEFRAGMENT: &str = "defrag --cluster --command-timeout=5m";
 
-/// Refuses a cluster with an external etcd. Neither kubeadm nor Liftlock upgrades such an etcd or
-/// takes snapshots of it.
+/// Refuses an external etcd that is not healthy, or that the agents cannot read. An operator who accepts
+/// this gate looks after that etcd: the plan then neither checks it nor backs it up.
 pub(in crate::plan) static EXTERNAL: Gate = Gate {
-    name: "external-etcd",
-    about: "etcd runs on the control planes",
-    occasions: &[Upgrade, Undo, Replacement, Check(Needs::NodesAndConfiguration)],
+    name: external_etcd::GATE,
+    about: "an external etcd is healthy, and the control planes can back it up",
+    occasions: &[Upgrade, Undo, Maintenance, Renewal, Replacement],
     acceptable: Acceptable::Always,
-    when: When::Before,
-    check: GateCheck::Once(|_, cluster| {
-        has_external_etcd(cluster).then(|| {
-            Finding::closed(
-                "Liftlock cannot back up etcd or check its members, because etcd does not run on the \
-                 control planes. Hint: Take an etcd snapshot yourself, and check that the new Kubernetes \
-                 version supports your version of etcd",
-            )
-        })
+    when: When::Between,
+    check: GateCheck::Plan(|situation, policy| {
+        let problem = match external_etcd::state(situation) {
+            None => None,
+            // Maintenance changes no data, so a note of the plan is enough.
+            Some(Err(_)) if policy.kind.is_maintenance() => None,
+            Some(Err(why)) => {
+                Some(format!("Liftlock cannot check or back up the external etcd. Cause: {why}"))
+            }
+            Some(Ok(etcd)) => external_problem(etcd),
+        };
+        let advice = "Note: If you accept this, Liftlock neither checks this etcd nor backs it up. Take a \
+                      snapshot yourself first";
+        Vec::from_iter(problem.map(|problem| Finding::closed(format!("{problem}. {advice}"))))
     }),
 };
+
+fn external_problem(etcd: &Etcd) -> Option<String> {
+    let silent = etcd.members.iter().filter(|member| member.version.is_empty()).map(|member| &member.name);
+    let silent = listed_if_any(silent)
+        .map(|silent| format!("some members of the external etcd do not answer: {silent}"));
+    silent
+        .or_else(|| Some(format!("the external etcd has raised an alarm ({})", listed_if_any(&etcd.alarms)?)))
+}
 
 /// Refuses an upgrade while an etcd member is not healthy. The upgrade restarts the members one at
 /// a time. While a member is down, the others must keep the quorum.
@@ -224,23 +238,10 @@ pub(super) static API_OUTAGE: Gate = Gate {
     }),
 };
 
-/// The reason why the etcd members on the control planes did not answer. `None` for an external
-/// etcd, because agents do not query it.
-fn query_error(cluster: &ControlPlaneReport) -> Option<&str> {
-    let unread = cluster.findings.etcd.as_ref().err().filter(|why| *why != NOT_REPORTED);
-    unread.filter(|_| cluster.etcd_members == 0).map(String::as_str)
-}
-
-/// Whether the cluster uses an external etcd, which kubeadm does not manage.
-pub(in crate::plan) fn has_external_etcd(cluster: &ControlPlaneReport) -> bool {
-    cluster.etcd_members == 0 && query_error(cluster).is_none()
-}
-
 /// Checks the state of the etcd members. The closure `problem` describes what is wrong, if
 /// anything. If the state is unknown, the finding says that `what` could not be checked.
 ///
-/// Returns `None` for an external etcd, because the gate `external-etcd` already refuses such a
-/// cluster.
+/// Returns `None` for an external etcd, which the gate `external-etcd` checks.
 fn check(
     cluster: &ControlPlaneReport,
     what: &str,

@@ -28,12 +28,14 @@ mod api;
 mod catalogue;
 mod certificates;
 mod etcd;
+mod kubeadm;
 pub(crate) mod kubelets;
 mod machines;
 pub(super) mod maintenance;
 mod manifests;
 mod nodes;
 mod occasion;
+mod packages;
 mod planning;
 pub mod refusal;
 mod removed;
@@ -50,7 +52,6 @@ pub(super) use agents::{NOT_CONNECTED as AGENT_NOT_CONNECTED, VERSION_NOT_OFFERE
 pub(super) use catalogue::OFF_CATALOGUE;
 pub(super) use etcd::{
     ALARM as ETCD_ALARM, EXTERNAL as EXTERNAL_ETCD, QUORUM, VERSION as ETCD_VERSION, etcd_alarm,
-    has_external_etcd,
 };
 pub(super) use machines::{CGROUP_V1, cannot_join_on_cgroup_v1};
 pub(super) use manifests::DRIFT;
@@ -235,7 +236,7 @@ pub enum Verdict {
 
 /// The list follows the course of an upgrade: a gate comes first if its problem would
 /// make the upgrade fail first.
-static GATES: [&Gate; 57] = [
+static GATES: [&Gate; 60] = [
     &planning::ROLLOUT_ACTIVE,
     &planning::NO_CONTROL_PLANE,
     &planning::ON_BLOCKED,
@@ -251,11 +252,14 @@ static GATES: [&Gate; 57] = [
     &catalogue::REQUIRED_STOP,
     &agents::PACKAGE_LISTS,
     &agents::VERSION_NOT_OFFERED,
+    &packages::RUNTIME,
+    &packages::LOCKED,
     &nodes::NOT_READY,
     &kubelets::UNKNOWN,
     &kubelets::SKEW,
     &kubelets::EMULATED,
     &kubelets::KUBEADM_SKEW,
+    &kubeadm::INPUT,
     &api::UNREADY,
     &etcd::EXTERNAL,
     &etcd::QUORUM,

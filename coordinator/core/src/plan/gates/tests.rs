@@ -806,3 +806,30 @@ fn add_on_of_another_tool_is_refused_only_if_kubeadm_cannot_skip_it() {
     }
     assert_passes(&report);
 }
+
+#[test]
+fn external_etcd_must_be_healthy_and_readable() {
+    let gate = "external-etcd";
+    must_be_accepted(32, gate, &["do not answer: cp2", "snapshot yourself"], |report| {
+        report.use_readable_external_etcd().members[1].version.clear();
+        assert_eq!(closed(report, Role::Worker, &Policy::default()), Some("external-etcd"));
+    });
+    must_be_accepted(32, gate, &["NOSPACE on cp1"], |report| {
+        report.use_readable_external_etcd().alarms.push("NOSPACE on cp1".to_owned());
+    });
+    must_be_accepted(32, gate, &["bad certificate"], |report| {
+        report.use_readable_external_etcd();
+        findings(report).external_etcd = Err("bad certificate".to_owned());
+    });
+    must_be_accepted(32, gate, &["on cp3: no route"], |report| {
+        report.use_readable_external_etcd();
+        report.agent_mut("cp3").findings.external_etcd_unread = Some("no route".to_owned());
+    });
+}
+
+#[test]
+fn locked_kubelet_refuses_an_upgrade() {
+    must_be_accepted(32, "package-locked", &["on w1 keeps kubelet"], |report| {
+        report.agent_mut("w1").findings.locked_packages = owned(&["containerd", "kubelet"]);
+    });
+}

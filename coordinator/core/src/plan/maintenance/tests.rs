@@ -1,10 +1,12 @@
 use liftlock_proto::plan::{PlanKind, Role};
+use liftlock_proto::v1::NodeLimit;
 
 use super::*;
+use crate::cluster::RuntimeOffer;
 use crate::fixtures::{cluster_at, order, rules, version};
 use crate::plan::catalogue::OPEN;
 use crate::plan::path::{Path, make_path};
-use crate::plan::{coordinator_node, reboots};
+use crate::plan::{coordinator_node, limits};
 
 /// w1 asks for a reboot, and only w2 has containerd 1.x.
 fn cluster(minor: u16) -> ClusterReport {
@@ -95,9 +97,65 @@ fn plan_names_what_its_reboots_would_lose() {
     }
     for (reboot, nodes) in [(RebootPolicy::Always, "w1, w2"), (RebootPolicy::IfNeeded, "w1")] {
         let first = planned(&report, Maintenance::default(), &rebooting(reboot)).unwrap();
-        let notes = reboots::notes(&Path { first, onward: Vec::new() }, &report);
+        let notes = limits::notes(&Path { first, onward: Vec::new() }, &report);
         let expected = format!("A reboot of {nodes} can lose net.ipv4.ip_forward=1,");
-        assert!(notes.len() == 1 && notes[0].starts_with(&expected), "{notes:?}");
+        assert!(notes.iter().filter(|note| note.starts_with(&expected)).count() == 1, "{notes:?}");
+    }
+}
+
+#[test]
+fn plan_names_only_the_limits_that_apply_to_its_nodes() {
+    let mut report = cluster(33);
+    let notes = |report: &ClusterReport, node: &str| {
+        let only = Maintenance { nodes: vec![node.parse().unwrap()], ..Maintenance::default() };
+        let first = planned(report, only, &rebooting(RebootPolicy::Always)).unwrap();
+        limits::notes(&Path { first, onward: Vec::new() }, report).join("\n")
+    };
+    report.agent_mut("cp1").findings.limits = vec![NodeLimit::NoDetour, NodeLimit::KubeVip];
+    report.agent_mut("w2").findings.limits = vec![NodeLimit::NoProbe];
+    assert_eq!(notes(&report, "w1"), "");
+    assert!(notes(&report, "w2").starts_with("No pod can try the network of w2:"));
+    for part in
+        ["reboot of cp1, your load balancer", "fail on cp1, where the package nftables", "kube-vip's address"]
+    {
+        assert!(notes(&report, "cp1").contains(part), "{part}");
+    }
+    report.use_readable_external_etcd();
+    assert_eq!(
+        notes(&report, "w1"),
+        "The external etcd stays at 3.5.12. Liftlock does not upgrade or restore it."
+    );
+    report.report_mut().findings.external_etcd.as_mut().unwrap().members.truncate(1);
+    assert!(notes(&report, "w1").ends_with("reboot can stop the API."));
+}
+
+#[test]
+fn runtime_that_a_node_cannot_install_refuses_the_plan() {
+    let refusal = |wanted: &str, package: Option<&str>, locked: &str| {
+        let mut report = cluster(33);
+        let findings = &mut report.agent_mut("w2").findings;
+        let versions = vec!["1.7.24~ds1-6".to_owned(), "1:2.1.9+ds1-5".to_owned()];
+        findings.runtime = Some(RuntimeOffer { package: package.map(str::to_owned), versions });
+        findings.locked_packages = vec![locked.to_owned()];
+        let policy = Policy { runtime: wanted.parse().unwrap(), ..Policy::default() };
+        let refusals = planned(&report, Maintenance::default(), &policy).err().unwrap_or_default();
+        refusals
+            .iter()
+            .map(|refusal| format!("{}: {}", refusal.rule, refusal.message))
+            .collect::<Vec<_>>()
+            .join("\n")
+    };
+    assert_eq!(refusal("2.1", Some("containerd"), "kubelet"), "");
+    assert_eq!(refusal("latest", Some("containerd"), "kubelet"), "");
+    for (found, expected) in [
+        (
+            refusal("9.9", Some("containerd"), ""),
+            "runtime-not-offered: the repositories of w2 do not offer containerd 9.9",
+        ),
+        (refusal("2.1", None, ""), "runtime-not-offered: the container runtime of w2 comes from no package"),
+        (refusal("2.1", Some("containerd"), "containerd"), "package-locked: a lock on w2 keeps containerd"),
+    ] {
+        assert!(found.starts_with(expected), "{found}");
     }
 }
 

@@ -63,9 +63,19 @@ fn plan_backs_up_each_node_before_changing_it() {
 }
 
 #[test]
-fn external_etcd_is_neither_checked_nor_backed_up() {
+fn each_control_plane_first_backs_up_an_external_etcd() {
     let mut report = report(3, 2);
-    report.use_external_etcd();
+    report.use_readable_external_etcd();
+    let plan = made(&report);
+    let first: Vec<_> = plan.nodes.iter().map(|node| node.steps[0].name()).collect();
+    assert_eq!(first, [&["external-etcd-snapshot"; 3][..], &["back-up-node"; 2]].concat());
+    assert!(crate::plan::sequence::is_for_external_etcd(&plan));
+}
+
+#[test]
+fn accepted_external_etcd_is_neither_checked_nor_backed_up() {
+    let mut report = report(3, 2);
+    report.use_readable_external_etcd();
     let plan = make_plan(&report, TO, &accepting(&["external-etcd"])).unwrap();
     for node in &plan.nodes {
         assert_eq!(node.steps[0].name(), "back-up-node", "{}", node.name);

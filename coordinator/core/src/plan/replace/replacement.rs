@@ -18,7 +18,8 @@ use liftlock_proto::version::KubernetesVersion;
 
 use crate::cluster::{AgentReport, ClusterReport, ControlPlaneReport, Etcd, NodeReport};
 use crate::lists::listed_or_none;
-use crate::plan::gates::{self, cannot_join_on_cgroup_v1, etcd_alarm, has_external_etcd, not_ready};
+use crate::plan::external_etcd::has_external_etcd;
+use crate::plan::gates::{self, cannot_join_on_cgroup_v1, etcd_alarm, not_ready};
 use crate::plan::membership::Membership;
 use crate::plan::pipeline::{self, planned_node, shared_option_rules};
 use crate::plan::refusal::Refusal;

@@ -29,18 +29,15 @@ use liftlock_proto::workers::{Share, Workers};
 
 use crate::cluster::{ClusterReport, NodeObject, NodeReport};
 use crate::lists::{listed, listed_or_none};
-use crate::plan::blocked;
-use crate::plan::gates::{self, has_external_etcd};
 use crate::plan::membership::Membership;
 use crate::plan::pipeline::planned_node;
 use crate::plan::pools::Arrangement;
 use crate::plan::refusal::Refusal;
 use crate::plan::replace::replacement::{actor, etcd, new_node, remaining_node_refusals, unjoined_machines};
 use crate::plan::seal::seal;
-use crate::plan::sequence::{
-    drain_worker, end_memberships, join, keep_a_snapshot, leave, prepare_to_join, without_etcd,
-};
+use crate::plan::sequence::{drain_worker, end_memberships, join, keep_a_snapshot, leave, prepare_to_join};
 use crate::plan::situation::{Candidate, Situation};
+use crate::plan::{blocked, external_etcd, gates};
 
 pub(in crate::plan) mod control_planes;
 
@@ -268,8 +265,7 @@ fn nodes(
     let by_actor = |steps| planned(actor, Role::ControlPlane, Vec::new(), steps);
     let mut nodes: Vec<PlannedNode> = joins.chain(empties).chain(leaves).collect();
     if turn.leaves.is_empty() {
-        let external = report.cluster.as_ref().is_some_and(has_external_etcd);
-        let backup = if external { without_etcd(keep_a_snapshot()) } else { keep_a_snapshot() };
+        let backup = external_etcd::fitted(keep_a_snapshot(), &Situation::new(report, version), policy);
         nodes.insert(0, by_actor(backup));
     } else {
         nodes.push(by_actor(end_memberships(&turn.leaves, role, true)));

@@ -91,3 +91,29 @@ fn undo_refuses_two_minors_new_systems_and_old_agents() {
     report.agent_mut("w2").findings.downgrades = false;
     assert_eq!(refused(&report, 32, &policy), ["agent-too-old"]);
 }
+
+#[test]
+fn undo_is_refused_if_the_earlier_kubeadm_would_fail() {
+    let refusals = |report: &ClusterReport, policy: &Policy, to| {
+        make_path(report, to, policy, &OPEN)
+            .err()
+            .unwrap_or_default()
+            .iter()
+            .filter(|one| one.rule == "kubeadm-input")
+            .count()
+    };
+    for (minor, expected) in [(31, 1), (32, 0)] {
+        let (mut report, policy) = upgraded_to(minor);
+        report.report_mut().findings.kubeadm_api_version = "kubeadm.k8s.io/v1beta4".to_owned();
+        assert_eq!(refusals(&report, &policy, version(minor - 1)), expected, "from 1.{minor}");
+    }
+    for (node, patch, expected) in [("cp2", 0, 1), ("cp2", 1, 0), ("w1", 0, 0)] {
+        let (mut report, policy) = upgraded_to(36);
+        report.agent_mut(node).findings.kubeadm_flags_are_empty = true;
+        assert_eq!(
+            refusals(&report, &policy, KubernetesVersion::new(1, 35, patch)),
+            expected,
+            "{node}, v1.35.{patch}"
+        );
+    }
+}
