@@ -4,6 +4,7 @@ use liftlock_fleet::{Fleet, proofs};
 use liftlock_proto::v1::RolloutPhase;
 use liftlock_proto::version::KubernetesVersion;
 use liftlock_standin::cluster::Shape;
+use liftlock_standin::objects::Key;
 
 use crate::package_sources::{leads_to, split};
 use crate::rollback::has_addons_of;
@@ -21,6 +22,14 @@ fn is_back_at(fleet: &Fleet, version: KubernetesVersion) {
     has_addons_of(fleet, version);
 }
 
+/// Follows the hint of the gate `kubeadm-input`, so that kubeadm 1.30 can read kubeadm-config again.
+pub(crate) fn write_v1beta3(fleet: &Fleet) {
+    fleet.cluster.objects.update(&Key::new("configmaps", "kube-system", "kubeadm-config"), |map| {
+        let configuration = &mut map["data"]["ClusterConfiguration"];
+        *configuration = configuration.as_str().unwrap().replace("/v1beta4", "/v1beta3").into();
+    });
+}
+
 #[tokio::test]
 async fn finished_upgrade_is_undone_and_then_carried_out_again() {
     let fleet = small_fleet().await;
@@ -29,6 +38,10 @@ async fn finished_upgrade_is_undone_and_then_carried_out_again() {
     run(&fleet, &APPLY[..5]).await;
     let first = run_json(&fleet, &["status"]).await;
     status(&fleet).await.must_contain(&["`liftlock undo` can return to v1.30.4 until"]);
+    fails(&fleet, 3, &UNDO)
+        .await
+        .must_contain(&["kubeadm-input", "cannot read the ConfigMap kubeadm-config"]);
+    write_v1beta3(&fleet);
     fails(&fleet, 2, &["undo", "--accept", "api-outage"]).await.must_contain(&["--yes"]);
     fails(&fleet, 3, &["undo", "--yes", "--accept", "api-outage"])
         .await
@@ -53,6 +66,7 @@ async fn aborted_upgrade_is_undone_without_the_drain_that_had_stopped_it() {
     fails(&fleet, 3, &UNDO).await.must_contain(&["while a rollout is active"]);
     run(&fleet, &["abort"]).await;
     ends(&fleet, RolloutPhase::Aborted).await;
+    write_v1beta3(&fleet);
     run(&fleet, &UNDO).await;
     is_back_at(&fleet, FROM);
 }
@@ -61,6 +75,7 @@ async fn aborted_upgrade_is_undone_without_the_drain_that_had_stopped_it() {
 async fn undo_after_its_time_needs_consent() {
     let fleet = small_fleet().await;
     run(&fleet, &[&APPLY[..5], &["--undo-days", "0"]].concat()).await;
+    write_v1beta3(&fleet);
     assert!(!status(&fleet).await.contains("liftlock undo"));
     fails(&fleet, 3, &UNDO).await.must_contain(&["undo-expired"]);
     run(&fleet, &["undo", "--dry-run", "--accept", "api-outage,data-loss,undo-expired"]).await;
@@ -72,6 +87,7 @@ async fn node_that_has_joined_since_goes_back_too() {
     run(&fleet, &APPLY[..5]).await;
     run(&fleet, &["replace", "w1", "--with", "n1", "--yes"]).await;
     assert_eq!(fleet.cluster.kubelet_version("n1"), TO.to_string());
+    write_v1beta3(&fleet);
     run(&fleet, &UNDO).await;
     for node in ["cp1", "w2", "n1"] {
         assert_eq!(fleet.cluster.kubelet_version(node), FROM.to_string(), "{node}");
@@ -85,6 +101,7 @@ async fn workers_that_are_not_ready_go_back_first_and_without_a_drain() {
     for node in ["w2", "w3"] {
         fleet.cluster.set_ready(node, false);
     }
+    write_v1beta3(&fleet);
     let undo = [&UNDO[..], &["--max-unavailable", "1"]].concat();
     run(&fleet, &undo).await.must_contain(&["without a drain, also if not Ready: w2, w3"]);
     is_back_at(&fleet, FROM);

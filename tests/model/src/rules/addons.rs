@@ -59,9 +59,10 @@ fn objects_from(name: &str, release: Release, registry: &str) -> [(String, Value
         *recorded = image.as_str().into();
     }
     let metadata = json!({"name": name, "namespace": "kube-system", "labels": {"k8s-app": label}});
+    let key = if name == "coredns" { "Corefile" } else { "config.conf" };
     let settings = json!({
         "apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata,
-        "data": {"configuration": format!("for {image}")},
+        "data": {key: format!("madeFor: {image}\n")},
     });
     let strategy = if name == "coredns" { "strategy" } else { "updateStrategy" };
     let workload = json!({

@@ -3,6 +3,7 @@
 
 use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_agent_node::kubeadm_config::ClusterConfiguration;
+use liftlock_proto::argv::kubeadm_api_version;
 use serde_json::Value;
 
 use super::membership::ETCD_DATA;
@@ -191,9 +192,10 @@ pub fn pod_uid(manifest: &[u8], minor: u16) -> String {
 /// YAML of the etcd settings: either a `local` or an `external` section.
 pub fn cluster_configuration(release: Release, etcd: &str) -> String {
     format!(
-        "apiVersion: kubeadm.k8s.io/v1beta3\ncertificatesDir: /etc/kubernetes/pki\nclusterName: kubernetes\n\
+        "apiVersion: {}\ncertificatesDir: /etc/kubernetes/pki\nclusterName: kubernetes\n\
          etcd:\n  {etcd}\nimageRepository: {}\nkind: ClusterConfiguration\nkubernetesVersion: {}\n\
          networking:\n  dnsDomain: cluster.local\n  serviceSubnet: 10.96.0.0/16\n",
+        kubeadm_api_version(release.0),
         release.registry(),
         release.0
     )

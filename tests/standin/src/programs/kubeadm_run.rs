@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result, bail};
 use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_model::rules::manifest::{MANIFESTS, setting, upgraded_kubelet_config};
 use liftlock_model::rules::{Action, addons};
+use liftlock_proto::argv::kubeadm_api_version;
 use serde_json::{Value, json};
 
 use super::api::{Api, Etcd};
@@ -198,10 +199,13 @@ impl<'a> Run<'a> {
         let map = api.get(CONFIG)?;
         let configuration = text(&map, "/data/ClusterConfiguration").unwrap_or_default();
         let kubelet = kubelet_configuration(api, configuration)?;
-        let before = setting(configuration, "kubernetesVersion").unwrap_or_default();
-        let [before, after] =
-            [before, &release.0.to_string()].map(|version| format!("kubernetesVersion: {version}"));
-        let configuration = configuration.replace(&before, &after);
+        let version = release.0.to_string();
+        let fields =
+            [("kubernetesVersion", version.as_str()), ("apiVersion", kubeadm_api_version(release.0))];
+        let configuration = fields.into_iter().fold(configuration.to_owned(), |text, (field, value)| {
+            let before = setting(configuration, field).unwrap_or_default();
+            text.replace(&format!("{field}: {before}"), &format!("{field}: {value}"))
+        });
         api.put(CONFIG, &json!({"data": {"ClusterConfiguration": configuration}}))?;
         let name = release.kubelet_config_map();
         let path = Utf8Path::new(CONFIG).with_file_name(&name);

@@ -91,6 +91,7 @@ async fn undo_collects_two_signatures() {
     sign(&fleet, "alice", &APPLY).await;
     sign(&fleet, "bob", &approve).await;
     path_ends(&fleet).await;
+    crate::undo::write_v1beta3(&fleet);
     sign(&fleet, "alice", &["undo", "--yes", "--detach", "--accept", "api-outage,data-loss"]).await;
     until_reason(&fleet, "requires 2, but the plan has 1").await;
     sign(&fleet, "bob", &approve).await;
