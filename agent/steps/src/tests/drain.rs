@@ -107,6 +107,22 @@ fn drain_of_a_control_plane_waits_for_updated_kube_proxy_pods() {
     }
 }
 
+#[test]
+fn last_node_of_a_cluster_without_workers_waits_for_the_new_kube_proxy() {
+    for (workers, rolls_s, waits_s) in [(1, 40, 0), (0, 40, 40), (0, 3600, 180)] {
+        let twin = Twin::new(shape(1, workers));
+        let (mut leased, started) = (Leased::new(&twin, "cp1", Role::FirstControlPlane), twin.world().now());
+        let replaced = started + Duration::from_secs(rolls_s);
+        twin.world().kube_proxies_roll_until = replaced;
+        twin.world().wake_at(replaced);
+        assert_eq!(leased.carry(&Step::VerifyNode { version: FROM }), End::Done);
+        assert_eq!(leased.since(started).as_secs(), waits_s);
+        if waits_s == 180 {
+            leased.reported("the new kube-proxy does not run on every node");
+        }
+    }
+}
+
 /// Restarts the API server of a cluster with one control plane. Then waits 40 s, so that everything
 /// except the Service proxy is ready, and runs `step`. Returns the time from the restart to the end
 /// of the step.

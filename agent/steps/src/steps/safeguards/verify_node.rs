@@ -4,15 +4,18 @@
 //!
 //! - The new kubelet has restarted the static pods, and etcd still has its data.
 //! - kube-controller-manager and kube-scheduler have leaders.
+//! - In a cluster without workers, the new kube-proxy runs.
 //! - If the cluster uses another program instead of kube-proxy, this program has reconnected to the
 //!   API server.
 //!
 //! These conditions must be true before the next node is drained. They are checked on the control
 //! plane, because a worker has no permission to check them.
 
+use std::time::Duration;
+
 use async_trait::async_trait;
 use futures::join;
-use liftlock_agent_engine::context::Context;
+use liftlock_agent_engine::context::{Context, TimeSpent};
 use liftlock_agent_engine::step::{Observed, PreState, StepFailure, StepRunner};
 use liftlock_agent_host::HostResult;
 use liftlock_agent_node::backup::Backup;
@@ -23,6 +26,9 @@ use crate::components::{controllers, kubelet, service_forwarder};
 use crate::disturbance::{Disturbance, verify_data};
 use crate::progress::api::retry_transient;
 use crate::progress::earlier_steps::RESTART_KUBELET;
+
+/// After an outage of the API, a kubelet can need two minutes to watch its pods again.
+const KUBE_PROXY_LIMIT: Duration = Duration::from_mins(3);
 
 pub(crate) struct VerifyNode {
     pub(crate) version: KubernetesVersion,
@@ -45,6 +51,20 @@ async fn expected(cx: &Context) -> HostResult<Vec<&'static str>> {
     static_pods::expected(cx, Backup::find(cx).await?.as_ref()).await
 }
 
+/// kubeadm replaces kube-proxy with the last control plane. Without workers, no later node waits for it.
+async fn wait_for_last_kube_proxy(cx: &Context) -> HostResult<()> {
+    if !retry_transient(cx, || cx.host.kube.nodes()).await?.iter().all(|node| node.control_plane) {
+        return Ok(());
+    }
+    let runs = retry_transient(cx, || cx.host.kube.wait_for_kube_proxies(u32::MAX, KUBE_PROXY_LIMIT));
+    if !cx.timed(TimeSpent::Wait, runs).await? {
+        let text = "the new kube-proxy does not run on every node. Hint: See `kubectl -n kube-system get pods -l \
+                    k8s-app=kube-proxy`";
+        cx.reporter.warn(cx.step, text);
+    }
+    Ok(())
+}
+
 #[async_trait]
 impl StepRunner for VerifyNode {
     /// Checks that the node is healthy and that its kubelet reports the new version. The Ready
@@ -64,6 +84,10 @@ impl StepRunner for VerifyNode {
             return Ok(Observed::Absent);
         }
         verify_data(cx).await?;
+        // This only warns, so it cannot be a condition for which `run` waits.
+        if node.control_plane {
+            wait_for_last_kube_proxy(cx).await?;
+        }
         Ok(Observed::Done)
     }
 
