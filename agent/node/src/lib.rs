@@ -34,6 +34,7 @@ pub mod new_pod_first;
 pub mod packages;
 pub mod protect;
 pub mod redeploy;
+pub mod renewal;
 pub mod replaced_system;
 pub mod resources;
 pub mod signing;

@@ -16,8 +16,8 @@ use crate::components::static_pods::{self, OldContainers};
 use crate::disturbance::Disturbance;
 use crate::progress::meanwhile::meanwhile;
 use crate::software::space::mebibytes;
-use crate::written::node_files;
 use crate::written::written_files::{self, Writer};
+use crate::written::{config_maps, node_files};
 
 /// The time limits of a kubeadm command. `silence` is the longest allowed time without output. This
 /// limit is needed because kubeadm silently waits forever if `CoreDNS` never becomes ready.
@@ -140,10 +140,16 @@ impl Command {
             ended
         };
         if upgrades && let Some(backup) = Backup::find(cx).await? {
-            if !self.is_there(cx).await? {
+            let is_resumed = self.is_there(cx).await?;
+            if !is_resumed {
                 kubeadm_folders::note(cx, &backup.folder, true).await?;
             }
-            let ended = Box::pin(written_files::during(cx, &backup, Writer::Upgrade, |_| true, run)).await;
+            let run = Box::pin(written_files::during(cx, &backup, Writer::Upgrade, |_| true, run));
+            let ended = if backup.index.role.is_control_plane() {
+                Box::pin(config_maps::during(cx, &backup, is_resumed, run)).await
+            } else {
+                run.await
+            };
             return ended.and(kubeadm_folders::note(cx, &backup.folder, false).await);
         }
         // Once a joining machine is a member of etcd, it needs its new credentials to leave again.

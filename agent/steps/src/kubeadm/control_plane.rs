@@ -22,7 +22,7 @@ use crate::components::{kubelet, missing_mirror_pods, static_pods};
 use crate::disturbance::Disturbance;
 use crate::progress::api::{RETRY_INTERVAL, retry_transient};
 use crate::progress::mark::Mark;
-use crate::written::{late_edits, missing_manifests, written_files};
+use crate::written::{config_maps, late_edits, missing_manifests, written_files};
 
 /// How long a control plane may take to become Ready after a power cut.
 const READY_WITHIN: Duration = Duration::from_mins(5);
@@ -92,7 +92,7 @@ async fn run_kubeadm(
     backup: &Backup,
 ) -> Result<(), StepFailure> {
     let kubeadm = shortcuts::taken_during(cx, pre, backup, Box::pin(run_once_jobs_start(cx, command)));
-    let ended = kubeadm_addons::during_kubeadm(cx, backup, Box::pin(kubeadm)).await;
+    let ended = kubeadm_addons::during_kubeadm(cx, backup, version, Box::pin(kubeadm)).await;
     if ended.is_err() && cx.permit().is_ok() {
         failed_etcd::restore_unless_it_starts(cx, backup).await?;
         // Without an API server, the next attempt or the rollback looks at the add-ons.
@@ -205,6 +205,7 @@ pub(crate) async fn restore_after(
     };
     Disturbance::StaticPods.back(cx, Box::pin(work)).await?;
     kubelet::restore_node(cx, backup).await?;
+    config_maps::settle(cx, backup).await;
     kubeadm_addons::restore(cx, backup).await
 }
 

@@ -3,6 +3,7 @@
 //! applies the add-ons when it upgrades the last control plane. Earlier releases of kubeadm apply
 //! them when they upgrade the first control plane.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use camino::Utf8PathBuf;
@@ -22,9 +23,11 @@ use liftlock_proto::version::KubernetesVersion;
 use serde_json::Value;
 
 use super::command::Command;
+use crate::components::static_pods::Manifest;
 use crate::progress::api::retry_transient;
 use crate::progress::mark::Mark;
 use crate::progress::meanwhile::meanwhile;
+use crate::written::config_maps::edited_by_others;
 use crate::written::written_objects::{Writes, WrittenObjects};
 
 /// Where a workload names the add-on's image.
@@ -99,7 +102,7 @@ pub(crate) async fn without_restored(
 /// refuses to run if the cluster's `CoreDNS` is newer than the version that this kubeadm installs.
 /// An operator's edits since the backup stay.
 pub(crate) async fn restore(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
-    let replaced = look(cx, backup, &ADDONS, true).await?;
+    let replaced = look(cx, backup, &ADDONS, Kubeadm::HasEnded).await?;
     for Replaced { resource, name, now, without_plan, .. } in
         replaced.iter().filter(|one| one.now != one.without_plan)
     {
@@ -111,28 +114,39 @@ pub(crate) async fn restore(cx: &Context, backup: &Backup) -> Result<(), StepFai
         }
     }
     // The record must not compare later edits with what kubeadm had written.
-    if replaced.is_empty() { Ok(()) } else { look(cx, backup, &ADDONS, true).await.map(drop) }
+    if replaced.is_empty() { Ok(()) } else { look(cx, backup, &ADDONS, Kubeadm::HasEnded).await.map(drop) }
 }
 
 /// Records that kubeadm may write the add-ons from now on.
 pub(crate) async fn before_kubeadm(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
-    look(cx, backup, &ADDONS, false).await.map(drop)
+    look(cx, backup, &ADDONS, Kubeadm::MayStart).await.map(drop)
 }
 
-/// Waits for `kubeadm`, and records an operator's edits of the workloads meanwhile. kubeadm overwrites
-/// them at its end, which can be minutes away.
-pub(crate) async fn during_kubeadm<T>(cx: &Context, backup: &Backup, kubeadm: impl Future<Output = T>) -> T {
+/// Waits for `kubeadm`, which installs `version`, and records an operator's edits of the add-ons meanwhile.
+/// kubeadm overwrites them at its end, which can be minutes away.
+pub(crate) async fn during_kubeadm<T>(
+    cx: &Context,
+    backup: &Backup,
+    version: KubernetesVersion,
+    kubeadm: impl Future<Output = T>,
+) -> T {
     let watch = async {
-        let mut last = ADDONS.map(|_| None);
+        let mut last = ADDONS.map(|_| (None, BTreeMap::new()));
         loop {
-            for (addon, last) in ADDONS.iter().zip(&mut last) {
+            for (addon, (workload, edits)) in ADDONS.iter().zip(&mut last) {
+                let (resource, name) = addon.config_map();
                 // The API is away for a part of this time. A change is still there when it is back.
                 let Ok(now) = addon.read(&cx.host).await else { continue };
+                let Ok(config_map) = cx.host.objects.object(&resource, &name).await else { continue };
                 let now = now.map(without_generated_fields);
                 // kubeadm writes a ConfigMap just before its workload. A look in between would take that
-                // for an edit, so only a change of the workload causes one.
-                if now != *last && look(cx, backup, std::slice::from_ref(addon), false).await.is_ok() {
-                    *last = now;
+                // for an edit, so kubeadm's own change of the ConfigMap causes none.
+                let edited = config_map.as_ref().map(edited_by_others).unwrap_or_default();
+                let has_changed = now != *workload || (!edited.is_empty() && edited != *edits);
+                if has_changed
+                    && look(cx, backup, std::slice::from_ref(addon), Kubeadm::Installs(version)).await.is_ok()
+                {
+                    (*workload, *edits) = (now, edited);
                 }
             }
             cx.host.clock.sleep(LOOK_EVERY).await;
@@ -144,7 +158,9 @@ pub(crate) async fn during_kubeadm<T>(cx: &Context, backup: &Backup, kubeadm: im
 /// Records what kubeadm has made of the add-ons. Then repeats an operator's edits of their workloads
 /// since the backup, for which kubeadm had no patches.
 pub(crate) async fn after_kubeadm(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
-    for Replaced { resource, name, saved, now, without_plan } in look(cx, backup, &ADDONS, true).await? {
+    for Replaced { resource, name, saved, now, without_plan } in
+        look(cx, backup, &ADDONS, Kubeadm::HasEnded).await?
+    {
         let mut edited = merge::values(&saved, &without_plan, &now);
         set_version(&mut edited, &now);
         if image(&now).is_some() && edited != now {
@@ -166,12 +182,29 @@ struct Replaced {
     without_plan: Value,
 }
 
+/// Where kubeadm is at the time of a look.
+#[derive(Clone, Copy, PartialEq)]
+enum Kubeadm {
+    MayStart,
+    Installs(KubernetesVersion),
+    HasEnded,
+}
+
+impl Kubeadm {
+    /// Whether it is still busy with the static pods, of which the scheduler is the last.
+    async fn is_before_addons(self, cx: &Context) -> HostResult<bool> {
+        let Self::Installs(version) = self else { return Ok(false) };
+        let scheduler = Manifest::read(cx, "kube-scheduler").await?;
+        Ok(scheduler.and_then(|manifest| manifest.version()).is_some_and(|own| own != version))
+    }
+}
+
 /// Updates the record of `addons`. Returns their objects in the order in which a rollback writes them.
 async fn look(
     cx: &Context,
     backup: &Backup,
     addons: &[Addon],
-    is_at_rest: bool,
+    kubeadm: Kubeadm,
 ) -> Result<Vec<Replaced>, StepFailure> {
     let (mut written, mut replaced) = (WrittenObjects::read(cx, backup).await?, Vec::new());
     // When kubeadm rolls the cluster back, it overwrites `CoreDNS`, and before 1.32 also kube-proxy. These
@@ -203,6 +236,7 @@ async fn look(
             let [saved, now] = [saved, now].map(without_generated_fields);
             let writes = match image(&now) {
                 _ if is_new => Writes::Anything,
+                _ if kubeadm.is_before_addons(cx).await? => Writes::Nothing,
                 // Whenever kubeadm writes kube-proxy, that gets a new image.
                 Some(_) if addon.name == COREDNS.name && is_last_control_plane(cx).await? => {
                     Writes::AsInBackup
@@ -215,7 +249,7 @@ async fn look(
             replaced.extend(is_replaced.then_some(Replaced { resource, name, saved, now, without_plan }));
         }
     }
-    written.save(cx, backup, is_at_rest).await?;
+    written.save(cx, backup, kubeadm == Kubeadm::HasEnded).await?;
     Ok(replaced)
 }
 

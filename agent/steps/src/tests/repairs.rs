@@ -289,25 +289,105 @@ fn retry_keeps_an_edit_of_coredns_whether_or_not_its_version_changes() {
     }
 }
 
+/// Runs kubeadm's step. `operator` acts when kubeadm has begun to replace the API server.
+fn run_kubeadm_beside(leased: &mut Leased, operator: impl AsyncFnOnce(&Leased)) {
+    leased.carry_until(KUBEADM);
+    let (step, pre) = (leased.step(KUBEADM), json!(null));
+    leased.captured.insert(KUBEADM.to_owned(), pre.clone());
+    let (cx, earlier) = (leased.context(&step), leased.count("certificates of kube-apiserver"));
+    let leased = &*leased;
+    let operator = async {
+        while leased.count("certificates of kube-apiserver") == earlier {
+            cx.host.clock.sleep(Duration::from_millis(100)).await;
+        }
+        assert_eq!(leased.count("set coredns"), 0);
+        operator(leased).await;
+    };
+    leased.twin.drive(join(leased.runner(&step).run(&cx, &pre), operator)).done().unwrap().0.unwrap();
+    assert_eq!(leased.count("set coredns"), 1);
+}
+
 #[test]
 fn edit_of_coredns_stays_if_it_is_made_while_kubeadm_runs() {
     for mut leased in with_old_and_new_coredns() {
-        leased.carry_until(KUBEADM);
-        let (step, pre) = (leased.step(KUBEADM), json!(null));
-        leased.captured.insert(KUBEADM.to_owned(), pre.clone());
-        let cx = leased.context(&step);
-        let operator = async {
-            while leased.count("certificates of kube-apiserver") == 0 {
-                cx.host.clock.sleep(Duration::from_millis(100)).await;
-            }
-            assert_eq!(leased.count("set coredns"), 0);
-            edit_coredns(&leased);
-        };
-        leased.twin.drive(join(leased.runner(&step).run(&cx, &pre), operator)).done().unwrap().0.unwrap();
-        assert_eq!(leased.count("set coredns"), 1);
+        run_kubeadm_beside(&mut leased, async |leased| edit_coredns(leased));
         assert_coredns_is_edited(&leased);
         roll_back(&leased);
         assert_coredns_is_edited(&leased);
+    }
+}
+
+#[test]
+fn edit_of_coredns_stays_away_if_it_is_taken_back_while_kubeadm_runs() {
+    for mut leased in with_old_and_new_coredns() {
+        leased.carry_until(KUBEADM);
+        let plain = leased.twin.world().cluster.stored.get(COREDNS).unwrap().clone();
+        edit_coredns(&leased);
+        run_kubeadm_beside(&mut leased, async |leased| {
+            leased.twin.world().cluster.stored.put(COREDNS, Some("kubectl"), plain);
+        });
+        assert!(!leased.twin.world().cluster.stored.get(COREDNS).unwrap().to_string().contains("repaired"));
+    }
+}
+
+const PROXY_CONFIGURATION: &str = "/api/v1/namespaces/kube-system/configmaps/kube-proxy";
+
+fn proxy_configuration(leased: &Leased) -> String {
+    let stored = leased.twin.world().cluster.stored.get(PROXY_CONFIGURATION).unwrap().clone();
+    stored["data"]["config.conf"].as_str().unwrap().to_owned()
+}
+
+/// Writes kube-proxy's configuration as `kubectl edit` does.
+fn set_proxy_configuration(leased: &Leased, text: &str) {
+    let mut stored = leased.twin.world().cluster.stored.get(PROXY_CONFIGURATION).unwrap().clone();
+    stored["data"]["config.conf"] = json!(text);
+    stored["metadata"]["managedFields"] =
+        json!([{"manager": "kubectl-edit", "fieldsV1": {"f:data": {"f:config.conf": {}}}}]);
+    leased.twin.world().cluster.stored.put(PROXY_CONFIGURATION, Some("kubectl"), stored);
+}
+
+// Invariant: NODE-6
+#[test]
+fn edit_of_a_config_map_stays_if_it_is_made_while_kubeadm_runs() {
+    let mut unedited = first();
+    unedited.carry_all();
+    let mut leased = first();
+    let [old, new] = [&leased, &unedited].map(proxy_configuration);
+    let edited = |text: &str| format!("{}\noomScoreAdj: -998\n", text.trim_end());
+    run_kubeadm_beside(&mut leased, async |leased| set_proxy_configuration(leased, &edited(&old)));
+    assert_eq!(proxy_configuration(&leased), edited(&new));
+    leased.reported("ConfigMap kube-system/kube-proxy keeps an edit");
+    roll_back(&leased);
+    assert_eq!(proxy_configuration(&leased), edited(&old));
+}
+
+#[test]
+fn edit_of_a_config_map_stays_if_it_is_made_while_the_agent_is_dead() {
+    let mut leased = first();
+    leased.die_as_kubeadm_starts(KUBEADM);
+    set_proxy_configuration(&leased, &format!("{}oomScoreAdj: -998\n", proxy_configuration(&leased)));
+    leased.restart(Meanwhile::StillRunning);
+    leased.carry_all();
+    assert_contains_all(&proxy_configuration(&leased), &["oomScoreAdj: -998", ":v1.31.2"]);
+}
+
+#[test]
+fn rollback_keeps_a_kubeconfig_that_got_another_server_while_kubeadm_ran() {
+    const PATH: &str = "/etc/kubernetes/super-admin.conf";
+    let kubeconfig = |server: &str, key: &str| {
+        format!(
+            "clusters: [{{cluster: {{server: {server}}}}}]\nusers: [{{name: admin, user: {{client-key-data: {key}}}}}]\n"
+        )
+    };
+    let old = kubeconfig("cp1", "old");
+    for (written, wanted) in
+        [(kubeconfig("balancer", "old"), None), (kubeconfig("cp1", "renewed"), Some(&old))]
+    {
+        let mut leased = first();
+        put(&leased, PATH, &old);
+        run_kubeadm_beside(&mut leased, async |leased| put(leased, PATH, &written));
+        roll_back(&leased);
+        assert_eq!(&leased.read(PATH).unwrap(), wanted.unwrap_or(&written));
     }
 }
 

@@ -1,5 +1,6 @@
 //! The record of what the plan has written. It keeps an operator's edits, and repairs damaged files.
 
+pub(crate) mod config_maps;
 mod cut_short;
 pub(crate) mod late_edits;
 pub(crate) mod missing_manifests;

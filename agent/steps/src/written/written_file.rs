@@ -6,7 +6,7 @@ use liftlock_agent_engine::step::StepFailure;
 use liftlock_agent_host::HostResult;
 use liftlock_agent_node::backup::Backup;
 use liftlock_agent_node::edits::{KUBELET_CONFIGURATION, REWRITTEN, merge};
-use liftlock_agent_node::yaml;
+use liftlock_agent_node::{renewal, yaml};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -137,7 +137,19 @@ impl File {
                 .binary_version("kubeadm")
                 .await
                 .is_ok_and(|it| it.minor >= COPIES_KUBELETS_FROM),
-            Some(_) => false,
+            // On a control plane, kubeadm also changes the server in the kubelet's kubeconfig.
+            Some(Writer::Upgrade)
+                if self.path.ends_with("kubelet.conf") && backup.index.role.is_control_plane() =>
+            {
+                false
+            }
+            Some(Writer::Upgrade) => match self.seen.as_deref().zip(now.as_deref()) {
+                Some((before, now)) => {
+                    renewal::cannot_explain(&cx.host, &backup.folder, &self.path, before, now).await?
+                }
+                None => false,
+            },
+            Some(Writer::Brief) => false,
         };
         if is_edit {
             self.without_plan = now.as_deref().map(|edited| self.merged(edited));

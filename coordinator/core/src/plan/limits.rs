@@ -52,6 +52,10 @@ fn of_node(node: &PlannedNode, report: &ClusterReport, has_others: bool) -> Vec<
             "During the reboot of {nodes}, your load balancer must notice that the API server is away.",
         ),
         (
+            has(|step| matches!(step, Step::Redeploy { .. })),
+            "What you change on {nodes} during the step `redeploy` is erased with the old system.",
+        ),
+        (
             has_others && is(NodeLimit::NoDetour),
             "Requests to the API can fail on {nodes}, where the package nftables is missing.",
         ),

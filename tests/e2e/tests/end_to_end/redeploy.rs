@@ -69,6 +69,7 @@ async fn protected_paths_survive_the_replacement_of_the_operating_system() {
     }
     let plan = [&PLAN[..], &["--accept", "drain-only-node", "--redeploy", "--commands"]].concat();
     run(&fleet, &plan).await.must_contain(&[
+        "is erased with the old system",
         "redeploy",
         "$ /usr/local/sbin/replace-system",
         "(cannot be rolled back)",
