@@ -27,7 +27,6 @@ use crate::notify::settings::{self as notify, Destination};
 /// The path of the configuration file if `--config` is not set.
 pub const DEFAULT_CONFIG: &str = "/etc/liftlock/coordinator.toml";
 const DEFAULT_STATE_DIR: &str = "/var/lib/liftlock-coordinator";
-const DEFAULT_LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), DEFAULT_PORT);
 
 /// The options of `liftlock serve`. A flag overrides the configuration file.
 #[derive(Debug, Clone, Default, Args)]
@@ -35,7 +34,8 @@ pub struct ServeOptions {
     /// Configuration file [default: /etc/liftlock/coordinator.toml, if it exists]
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Address and port to listen on; port 0 selects a free port [default: 0.0.0.0:7443]
+    /// Address and port to listen on; port 0 selects a free port [default: 0.0.0.0:7443, or
+    /// `[::]:7443` if a --name is an IPv6 address]
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen_address)]
     pub listen: Option<SocketAddr>,
     /// Folder for the coordinator's database and CA. It also holds the client certificate with
@@ -245,7 +245,7 @@ impl Settings {
         let page = page.map_err(config)?;
         Ok(Self {
             config: path,
-            listen: options.listen.or(file.listen).unwrap_or(DEFAULT_LISTEN),
+            listen: options.listen.or(file.listen).unwrap_or_else(|| default_listen(&names)),
             state_dir,
             store: options.store.or(file.store),
             lease_ttl: options.lease_ttl.map_or(LEASE_TTL_MS, |seconds| seconds.saturating_mul(1000)),
@@ -304,6 +304,16 @@ impl Settings {
             Some(_) if all.split(',').any(|url| url == local) => all,
             Some(_) => format!("{local},{all}"),
         }
+    }
+}
+
+/// Listens on IPv6 only if agents are told to use it, because the machine's firewall may cover only
+/// IPv4. Linux passes IPv4 connections to `[::]` too.
+fn default_listen(names: &[String]) -> SocketAddr {
+    if names.iter().any(|name| name.parse::<Ipv6Addr>().is_ok()) {
+        (Ipv6Addr::UNSPECIFIED, DEFAULT_PORT).into()
+    } else {
+        (Ipv4Addr::UNSPECIFIED, DEFAULT_PORT).into()
     }
 }
 
@@ -418,6 +428,18 @@ mod tests {
         let neither = settings("", ServeOptions::default()).unwrap();
         assert_eq!(neither.listen, "0.0.0.0:7443".parse().unwrap());
         assert_eq!(neither.catalogue, None);
+    }
+
+    #[test]
+    fn coordinator_with_an_ipv6_address_listens_on_ipv6() {
+        for (file, listen) in [
+            ("names = ['fd00::11']", "[::]:7443"),
+            ("names = ['lift.example', '[fd00::11]']", "[::]:7443"),
+            ("names = ['10.0.0.1']", "0.0.0.0:7443"),
+            ("names = ['fd00::11']\nlisten = '0.0.0.0:1'", "0.0.0.0:1"),
+        ] {
+            assert_eq!(settings(file, ServeOptions::default()).unwrap().listen.to_string(), listen, "{file}");
+        }
     }
 
     #[test]
