@@ -32,7 +32,7 @@ app_has_budget() { [ "$(kubectl_ get poddisruptionbudget app -o 'jsonpath={.stat
 # client_start: starts the client in its own container. It counts only after everything has answered
 # once. It reaches the addresses of Services through the last node.
 client_start() {
-  local node ways=() options=(--api "$(api_endpoint)" ${SLOW_APPS:+--slow-apps})
+  local node ways=() options=(--api "$(api_endpoint)" --services "$(service_subnet)" ${SLOW_APPS:+--slow-apps})
   # shellcheck disable=SC2046 # one word a node
   for node in $(joined $(nodes)); do ways+=("$(node_address "$node")"); done
   ! has_coredns || options+=(--dns)
@@ -42,10 +42,11 @@ client_start() {
   on cp1 sed -nE 's/^ *client-(certificate|key)-data: //p' /etc/kubernetes/admin.conf | base64 --decode > "$STATE/keys/admin.pem"
   # shellcheck disable=SC2016 # the shell in the container expands this
   container client --cap-add NET_ADMIN --volume "$HERE/app:/srv/app:ro" --volume "$STATE/keys:/srv/keys:ro" --entrypoint sh "$NODE_IMAGE" -c '
-    ip route add 10.96.0.0/16 via "$0"
+    ip route add "$0" via "$1"
+    shift
     until /srv/app/ask --once "$@" > /run/last; do sleep 1; done
     touch /run/counting
-    exec /srv/app/ask "$@"' "${ways[-1]}" "${options[@]}" "${ways[@]}"
+    exec /srv/app/ask "$@"' "$(service_subnet)" "${ways[-1]}" "${options[@]}" "${ways[@]}"
   (within 90 "the first answers to the client" on client test -e /run/counting) || die "$(on client cat /run/last)"
 }
 

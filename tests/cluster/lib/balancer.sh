@@ -9,7 +9,7 @@ BALANCER=''
 balancer() { if ((CONTROL_PLANES >= 3)); then echo "${BALANCER:-haproxy}"; else echo "${BALANCER:-none}"; fi; }
 
 # api_endpoint: prints kubeadm's controlPlaneEndpoint
-api_endpoint() { if [ "$(balancer)" = none ]; then echo "$(node_address cp1):6443"; else echo "$(node_address balancer):8443"; fi; }
+api_endpoint() { if [ "$(balancer)" = none ]; then echo "$(node_host cp1):6443"; else echo "$(node_host balancer):8443"; fi; }
 
 haproxy_start() { # MACHINE
   local node
@@ -18,7 +18,7 @@ global
   user haproxy
   maxconn 500
 listen api
-  bind :8443
+  bind $(either "" ::):8443
   mode tcp
   balance roundrobin
   timeout connect 5s

@@ -12,7 +12,7 @@ wrong() { echo "$*"; faults=$((faults + 1)); }
 # api_server_is_ready NODE: whether the API server on this node is ready. Asks that server directly,
 # not through the cluster's endpoint.
 api_server_is_ready() {
-  on "$1" kubectl --kubeconfig /etc/kubernetes/admin.conf --server "https://$(node_address "$1"):6443" get --raw /readyz > /dev/null
+  on "$1" kubectl --kubeconfig /etc/kubernetes/admin.conf --server "https://$(node_host "$1"):6443" get --raw /readyz > /dev/null
 }
 
 # is_gone KIND NAME [OPTION...]: whether the API server answers that there is no such object

@@ -22,8 +22,9 @@ extra_arguments() { if since 31 "$FROM"; then echo "[{name: $1, value: \"$2\"}]"
 
 # etcd_url: the address at which a control plane reaches etcd
 etcd_url() {
-  local host=127.0.0.1
-  [ -z "$EXTERNAL_ETCD" ] || host=$(node_address "$EXTERNAL_ETCD")
+  local host
+  host=$(either 127.0.0.1 '[::1]')
+  [ -z "$EXTERNAL_ETCD" ] || host=$(node_host "$EXTERNAL_ETCD")
   echo "https://$host:2379"
 }
 
@@ -56,10 +57,26 @@ certificatesDir: "$CERTIFICATES"
 etcd: $(etcd_config)
 apiServer: $(api_server_config)
 controlPlaneEndpoint: "$(api_endpoint)"
-networking: {podSubnet: 10.244.0.0/16, serviceSubnet: 10.96.0.0/16}
+networking: {podSubnet: "$(pod_subnet)", serviceSubnet: "$(service_subnet)"}
 # The script node-boot gives each node its pod subnet, so the controller manager must not allocate
 # one.
 controllerManager: {extraArgs: $(extra_arguments allocate-node-cidrs false)}
+---
+apiVersion: kubeproxy.config.k8s.io/v1alpha1
+kind: KubeProxyConfiguration
+mode: $PROXY_MODE
+$(settings_for_containers)
+CONFIG
+}
+
+# settings_for_containers: ends kube-proxy's configuration, and adds the kubelet's. Prints nothing if
+# all nodes are machines, so that those have kubeadm's defaults.
+settings_for_containers() {
+  ! all_are_vms || return 0
+  cat <<CONFIG
+# A container is not allowed to change the host's conntrack settings. The zeros tell kube-proxy to
+# leave these settings unchanged.
+conntrack: {maxPerCore: 0, min: 0, tcpEstablishedTimeout: 0s, tcpCloseWaitTimeout: 0s}
 ---
 apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
@@ -73,13 +90,6 @@ maxOpenFiles: 10000
 # All nodes share the machine's disk, so its free space says nothing about a single node.
 evictionHard: {nodefs.available: "0%", nodefs.inodesFree: "0%", imagefs.available: "0%"}
 imageGCHighThresholdPercent: 100
----
-apiVersion: kubeproxy.config.k8s.io/v1alpha1
-kind: KubeProxyConfiguration
-mode: $PROXY_MODE
-# A container is not allowed to change the host's conntrack settings. The zeros tell kube-proxy to
-# leave these settings unchanged.
-conntrack: {maxPerCore: 0, min: 0, tcpEstablishedTimeout: 0s, tcpCloseWaitTimeout: 0s}
 CONFIG
 }
 

@@ -67,7 +67,7 @@ operator_logs_in() {
   on operator apt-get install --yes /srv/liftlock.deb
   on operator useradd --create-home alice
   liftlock token create --operator alice |
-    as_alice liftlock login --coordinator "https://$(node_address "$COORDINATOR_ON"):7443" --token-file -
+    as_alice liftlock login --coordinator "https://$(node_host "$COORDINATOR_ON"):7443" --token-file -
   as_alice liftlock nodes
 }
 

@@ -28,7 +28,7 @@ maintainable() {
 
 updatable() { # NODE
   cached "runtimes-$NODE_KEY" runtimes_download
-  docker cp "$CACHE/runtimes-$NODE_KEY" "$PREFIX$1:/srv/runtimes"
+  tar --create --directory "$CACHE/runtimes-$NODE_KEY" . | on "$1" sh -c 'mkdir -p /srv/runtimes && tar --extract --directory /srv/runtimes'
   on "$1" sh -e << 'NODE'
 echo 'deb [trusted=yes] copy:/srv/runtimes ./' > /etc/apt/sources.list.d/runtimes.list
 dpkg --install /srv/runtimes/motd_1_all.deb

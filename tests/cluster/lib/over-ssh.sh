@@ -11,13 +11,21 @@ liftlock() { alice liftlock "$@"; }
 install_() { liftlock install --ssh ubuntu "$@"; }
 KEY=/home/alice/.ssh/id_rsa
 
+# ends_with STATUS TEXT COMMAND...: dies unless the command has this exit status, and prints this text
+ends_with() {
+  local status=0 said
+  said=$("${@:3}" 2>&1) || status=$?
+  echo "$said"
+  [[ $status == "$1" && $said == *"$2"* ]] || die "${*:3}: expected the exit status $1 and \"$2\", but got $status"
+}
+
 # shellcheck disable=SC2016 # the shell on the node expands this
 sshd_start() {
   on "$1" useradd --create-home --password '*' ubuntu
   on "$1" install -d -o ubuntu /home/ubuntu/.ssh
   on operator cat "$KEY.pub" | on "$1" tee /home/ubuntu/.ssh/authorized_keys
   echo 'ubuntu ALL=(ALL) NOPASSWD: ALL' | on "$1" tee /etc/sudoers.d/ubuntu
-  on "$1" sh -c 'rm /etc/ssh/ssh_host_*; ssh-keygen -A; systemctl start ssh'
+  on "$1" sh -c 'rm /etc/ssh/ssh_host_*; ssh-keygen -A; systemctl restart ssh'
   echo "$(named "$1"),$(node_address "$1") $(on "$1" cat /etc/ssh/ssh_host_ed25519_key.pub)" | as_alice tee --append /home/alice/.ssh/known_hosts
 }
 
@@ -32,7 +40,8 @@ operator_start() {
   as_alice ssh-keygen -q -t rsa -N '' -f "$KEY"
   as_alice ssh-keygen -q -t ecdsa -N '' -f /home/alice/bob
   on cp1 cat /etc/kubernetes/admin.conf | as_alice tee /home/alice/.kube/config > /dev/null
-  printf 'Host %s\n  HostName %s\n  ProxyJump ubuntu@%s\n' "$(named w1)" "$(node_address w1)" "$(node_address cp2)" | as_alice tee /home/alice/.ssh/config
+  # With a second control plane, the way to w1 leads through it.
+  ((CONTROL_PLANES == 1)) || printf 'Host %s\n  HostName %s\n  ProxyJump ubuntu@%s\n' "$(named w1)" "$(node_address w1)" "$(node_host cp2)" | as_alice tee /home/alice/.ssh/config
 }
 
 liftlock_start() {

@@ -6,8 +6,14 @@
 VMS=''
 VM_PACKAGES=(linux-image-cloud-amd64 udev systemd systemd-sysv dbus containerd runc containernetworking-plugins iptables nftables
   iproute2 ethtool socat conntrack ebtables kmod procps mount ca-certificates curl netbase etcd-client openssl openssh-server inotify-tools)
+# Further words for the kernel's command line. Scenarios may set this, and add packages.
+VM_KERNEL_OPTIONS=''
 
 is_vm() { [[ " $VMS " == *" $1 "* ]]; } # NODE
+all_are_vms() { local node; for node in $(nodes); do is_vm "$node" || return 1; done; }
+
+# A host without the processor's help may have a /dev/kvm too, which boots only kernels made for it.
+has_kvm() { [ -w /dev/kvm ] && grep --quiet --word-regexp --extended-regexp 'vmx|svm' /proc/cpuinfo; }
 
 vm_root_name() { echo "vm-$(digest - <<< "${VM_PACKAGES[*]}").tar"; }
 vm_root() { mmdebstrap --mode=root --variant=minbase --format=tar --include="${VM_PACKAGES[*]}" trixie "$1" "$(debian_mirror)"; } # INTO
@@ -44,6 +50,10 @@ vm_configure() { # NODE ROOT
   echo "$PREFIX$1" > "$2/etc/hostname"
   printf '127.0.0.1 localhost\n%s %s\n' "$(node_address "$1")" "$PREFIX$1" > "$2/etc/hosts"
   printf '%s\n' br_netfilter overlay > "$2/etc/modules-load.d/pods.conf"
+  ln -s /run/pods-resolv.conf "$2/etc/resolv.conf"
+  # kubeadm's default for the kubelet is the driver systemd.
+  ! all_are_vms || printf '%s\n' '[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]' 'runtime_type = "io.containerd.runc.v2"' \
+    'options = {SystemdCgroup = true}' >> "$2/etc/containerd/config.toml"
   # A cut first freezes system.slice, and then still asks the node for its files.
   echo 'UsePAM no' > "$2/etc/ssh/sshd_config.d/node.conf"
   printf '[Unit]\nAfter=containerd.service\n[Service]\nSlice=remote.slice\n' > "$units/ssh.service.d/node.conf"
@@ -70,16 +80,23 @@ UNIT
 # vm_start NODE: takes the mounted disk from the host, and boots from it. The tap device ends with QEMU.
 vm_start() {
   local disk=$DISKS/$1 tap processor=(-accel tcg)
-  [ ! -w /dev/kvm ] || processor=(-accel kvm -cpu host)
+  ! has_kvm || processor=(-accel kvm -cpu host)
   tap=vm$(node_address "$1" | digest -)
   disk_unmount "$1"
   (close_descriptors && exec qemu-system-x86_64 "${processor[@]}" -smp 2 -m 3072 -nodefaults -display none \
     -daemonize -pidfile "$disk.pid" -chardev "file,id=log,path=$LOGS/console-$1.log,append=on" -serial chardev:log \
-    -kernel "$disk.kernel" -initrd "$disk.initrd" -append 'root=/dev/vda rw console=ttyS0 net.ifnames=0 quiet' \
+    -kernel "$disk.kernel" -initrd "$disk.initrd" -append "root=/dev/vda rw console=ttyS0 net.ifnames=0 quiet $VM_KERNEL_OPTIONS" \
     -drive "file=$disk.img,format=raw,if=virtio" -device virtio-rng -netdev "tap,id=net,ifname=$tap,script=no,downscript=no" \
     -device "virtio-net,netdev=net,romfile=,mac=$(printf 52:54:00:00:00:%02x "$(node_number "$1")")")
   ip link set "$tap" up master "br-$(docker network inspect --format '{{slice .Id 0 12}}' "$NETWORK")"
   within 600 "the boot of $1 (see $LOGS/console-$1.log)" on "$1" systemctl is-active --quiet containerd
+}
+
+vm_restart() { # NODE
+  on "$1" sync
+  vm_kill "$1"
+  mount -o loop "$DISKS/$1.img" "$DISKS/$1"
+  vm_start "$1"
 }
 
 # vm_run NODE COMMAND...: commands share a connection, because an emulated login takes seconds

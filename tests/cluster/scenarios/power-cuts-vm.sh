@@ -4,7 +4,7 @@ VMS=${LIFTLOCK_CLUSTER_VM:-w1}
 # Some requests go through the node that is off.
 APP_MAY_FAIL=yes
 # kubeadm gives its test pod 15 s, which is too little for an emulated processor.
-[ -w /dev/kvm ] || POLICY=(--ignore-preflight-errors CreateJob)
+has_kvm || POLICY=(--ignore-preflight-errors CreateJob)
 
 disk_of() { ! is_vm "$1" || echo ext4; }
 boot_id() { on "$VMS" cat /proc/sys/kernel/random/boot_id; }

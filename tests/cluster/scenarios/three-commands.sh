@@ -3,14 +3,6 @@
 ABOUT="the nodes have only sshd: check, install and apply, as in the README; also an install that is killed, a node that is away, and uninstall"
 CONTROL_PLANES=3 WORKERS=2 SIGNED=yes SLOW_APPS=yes MUST_ANSWER=(pair single)
 
-# ends_with STATUS TEXT COMMAND...: dies unless the command has this exit status, and prints this text
-ends_with() {
-  local status=0 said
-  said=$("${@:3}" 2>&1) || status=$?
-  echo "$said"
-  [[ $status == "$1" && $said == *"$2"* ]] || die "${*:3}: expected the exit status $1 and \"$2\", but got $status"
-}
-
 has_package() { on "$1" dpkg-query --status liftlock-agent > /dev/null 2>&1; }
 
 before() {
