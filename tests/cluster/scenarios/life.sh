@@ -107,14 +107,22 @@ certificate() { on cp1 openssl x509 -noout -serial -in "$CERTIFICATES/apiserver.
 
 # api_servers_restart: an API server reads its keys only when it starts
 api_servers_restart() {
-  local node pid
+  local node pid name renewed
   for node in $(control_planes); do
     pid=$(on "$node" pidof kube-apiserver)
     on "$node" kill -KILL "$pid"
     within 60 "the end of the API server on $node" on "$node" test ! -e "/proc/$pid"
     within 300 "a new API server on $node" api_server_is_ready "$node"
   done
+  for name in kube-controller-manager kube-scheduler; do
+    # A leader exits 10 s after it has lost its API server. After a renewal, none is about to.
+    renewed=$(renewed_at "$name")
+    within 120 "a leader of $name" lacks "$renewed" renewed_at "$name"
+    for node in $(control_planes); do within 120 "$name on $node" on "$node" pidof "$name"; done
+  done
 }
+
+renewed_at() { kubectl_ --namespace kube-system get lease "$1" -o 'jsonpath={.spec.renewTime}'; } # LEASE
 
 # operator_works NAME KEY: edits files on every node, and creates a Secret that must be encrypted with
 # this key. Then records all her work so far.
