@@ -18,7 +18,7 @@ global
   user haproxy
   maxconn 500
 listen api
-  bind $(either "" ::):8443
+  bind $(by_ip_family "" ::):8443
   mode tcp
   balance roundrobin
   timeout connect 5s

@@ -23,7 +23,7 @@ extra_arguments() { if since 31 "$FROM"; then echo "[{name: $1, value: \"$2\"}]"
 # etcd_url: the address at which a control plane reaches etcd
 etcd_url() {
   local host
-  host=$(either 127.0.0.1 '[::1]')
+  host=$(by_ip_family 127.0.0.1 '[::1]')
   [ -z "$EXTERNAL_ETCD" ] || host=$(node_host "$EXTERNAL_ETCD")
   echo "https://$host:2379"
 }

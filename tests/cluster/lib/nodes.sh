@@ -25,15 +25,15 @@ node_number() {
 
 # If a scenario sets IPV6, no machine has an IPv4 address, apart from 127.0.0.1.
 IPV6=''
-either() { if [ -n "$IPV6" ]; then echo "$2"; else echo "$1"; fi; } # FOR-IPV4 FOR-IPV6
+by_ip_family() { if [ -n "$IPV6" ]; then echo "$2"; else echo "$1"; fi; } # FOR-IPV4 FOR-IPV6
 
-node_address() { echo "$(either "$SUBNET." "fd00:${SUBNET##*.}::")$(node_number "$1")"; }
-node_pods() { either "10.244.$(node_number "$1").0/24" "fd00:244:0:$(node_number "$1")::/64"; }
-pod_subnet() { either 10.244.0.0/16 fd00:244::/48; }
-service_subnet() { either 10.96.0.0/16 fd00:96::/112; }
+node_address() { echo "$(by_ip_family "$SUBNET." "fd00:${SUBNET##*.}::")$(node_number "$1")"; }
+node_pods() { by_ip_family "10.244.$(node_number "$1").0/24" "fd00:244:0:$(node_number "$1")::/64"; }
+pod_subnet() { by_ip_family 10.244.0.0/16 fd00:244::/48; }
+service_subnet() { by_ip_family 10.96.0.0/16 fd00:96::/112; }
 
 # node_host NODE: the address as a URL has it
-node_host() { either "$(node_address "$1")" "[$(node_address "$1")]"; }
+node_host() { by_ip_family "$(node_address "$1")" "[$(node_address "$1")]"; }
 
 control_planes() { seq -f 'cp%g' "$CONTROL_PLANES" | staying; }
 workers() { ((WORKERS == 0)) || seq -f 'w%g' "$WORKERS" | staying; }
@@ -71,7 +71,7 @@ container() {
   local name=$1
   shift
   docker run --detach --label "$LABEL" --name "$PREFIX$name" --hostname "$PREFIX$name" --network "$NETWORK" \
-    "$(either --ip --ip6)" "$(node_address "$name")" ${IPV6:+--sysctl net.ipv6.conf.all.disable_ipv6=0} "$@"
+    "$(by_ip_family --ip --ip6)" "$(node_address "$name")" ${IPV6:+--sysctl net.ipv6.conf.all.disable_ipv6=0} "$@"
 }
 
 # machine NAME [DOCKER ARGUMENT...]: starts a container with systemd, and waits until systemd runs.
