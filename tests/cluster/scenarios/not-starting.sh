@@ -12,8 +12,9 @@ fault() {
   on w1 mv "$proxy" "$proxy.good"
   on w1 install /dev/stdin "$proxy" <<< $'#!/bin/sh\necho "error: no-such-table, password=hunter2"; exit 1'
   on w1 pkill kube-proxy
-  reaches cp1 verify-node
+  reaches cp1 restart-kubelet
   within 30 "the kubelet's error" says no-such-flag
+  node_is cp1 '.step == "restart-kubelet"' || die "a kubelet that keeps crashing counts as restarted"
   on cp1 rm /etc/default/kubelet
   within 180 "a failed API server" on cp1 sh -c 'grep "command failed" /var/log/pods/*kube-apiserver*/*/*.log'
   within 30 "the API server's error" says apiserver.key

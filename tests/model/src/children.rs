@@ -422,8 +422,14 @@ impl Commands for NodeTwin {
         let inactive = || state("inactive", 0, 0, String::new());
         self.machine(|machine| match unit.strip_suffix(".service").unwrap_or(unit) {
             "kubelet" => machine.kubelet.map_or_else(inactive, |kubelet| {
-                let started = u64::try_from(kubelet.started.as_micros()).unwrap_or(u64::MAX);
-                state("active", kubelet.pid, started, "kubelet: The Kubernetes Node Agent".to_owned())
+                let seconds = now.saturating_sub(kubelet.started).as_secs();
+                let (active, pid, started) = match (machine.kubelet_crashes, seconds % 11) {
+                    (false, _) => ("active", kubelet.pid, kubelet.started),
+                    (true, 0) => ("active", kubelet.pid, kubelet.started + Duration::from_secs(seconds)),
+                    (true, _) => ("activating", 0, kubelet.started),
+                };
+                let started = u64::try_from(started.as_micros()).unwrap_or(u64::MAX);
+                state(active, pid, started, "kubelet: The Kubernetes Node Agent".to_owned())
             }),
             name => match machine.units.get(name) {
                 None => inactive(),

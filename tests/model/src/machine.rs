@@ -154,6 +154,8 @@ pub struct Machine {
     pub is_unbootable: bool,
     /// The static pods that have failed to start, with their errors. Only a new kubelet tries again.
     pub backing_off: BTreeMap<String, String>,
+    /// Whether each process of the kubelet exits after a second. systemd starts the next one 10 s later.
+    pub kubelet_crashes: bool,
     /// The containers of static pods by name.
     pub containers: BTreeMap<String, Container>,
     /// Old containers that are still stopping. Each entry has the component, the image, and the

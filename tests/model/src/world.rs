@@ -559,9 +559,8 @@ impl World {
             }
             Event::Report(node) => {
                 let up = self.api_is_up();
-                let Some(kubelet) = self.machines.get(&node).and_then(|machine| machine.kubelet) else {
-                    return;
-                };
+                let machine = self.machines.get(&node).filter(|machine| !machine.kubelet_crashes);
+                let Some(kubelet) = machine.and_then(|machine| machine.kubelet) else { return };
                 match self.cluster.nodes.get_mut(&node) {
                     // The machine is still joining and has no Node yet, so ignore this report. The
                     // kubelet reports again after it has created the Node.

@@ -215,7 +215,8 @@ impl Systemd {
         let mut units = self.lock();
         units.kubelet.running = Some(version.trim().to_owned());
         units.kubelet.starts += 1;
-        units.kubelet.started_us = uptime_us();
+        // A stand-in does not crash, so tests skip the 5 s in which the agent waits for a crash.
+        units.kubelet.started_us = uptime_us().saturating_sub(5_000_000);
         Ok(())
     }
 

@@ -26,6 +26,9 @@ const GRACE: Duration = Duration::from_secs(30);
 /// How long the agent waits for the Node to be Ready and to report the kubelet's version.
 pub(crate) const READY_WITHIN: Duration = Duration::from_mins(5);
 
+/// A kubelet that refuses its settings, the runtime or the kernel exits sooner than this.
+const LASTS: Duration = Duration::from_secs(5);
+
 /// How long a kubelet takes from its start to its first probe, and from a probe to the pod's status.
 const PROBE_LAG: Duration = Duration::from_secs(5);
 
@@ -36,20 +39,37 @@ pub(crate) async fn state(cx: &Context) -> HostResult<UnitState> {
     cx.timed(TimeSpent::Child, cx.host.commands.unit_state("kubelet.service")).await
 }
 
-/// Restarts the kubelet. systemd first reloads its units, because a package may have changed them.
-/// The pods keep running.
+/// Restarts the kubelet, and waits until it [keeps running](wait_until_it_lasts). The pods are not touched.
 pub(crate) async fn restart(cx: &Context) -> Result<(), StepFailure> {
+    order_restart(cx).await?;
+    wait_until_it_lasts(cx).await
+}
+
+/// systemd first reloads its units, because a package may have changed them.
+async fn order_restart(cx: &Context) -> HostResult<()> {
     cx.run("daemon-reload", &argv::systemctl_daemon_reload(), &LIMITS.into()).await?;
-    cx.run("restart-kubelet", &argv::systemctl_restart_kubelet(), &LIMITS.into()).await?;
-    let state = state(cx).await?;
-    if state.active == "active" && state.main_pid != 0 {
-        return Ok(());
+    cx.run("restart-kubelet", &argv::systemctl_restart_kubelet(), &LIMITS.into()).await
+}
+
+/// Waits until one process of the kubelet has run for [`LASTS`]. Nothing else tells a kubelet from one
+/// that keeps crashing: systemd calls each new process active, and the Node stays Ready for almost a minute.
+async fn wait_until_it_lasts(cx: &Context) -> Result<(), StepFailure> {
+    let deadline = cx.host.clock.monotonic() + READY_WITHIN;
+    loop {
+        let UnitState { main_pid, age, active, .. } = state(cx).await?;
+        let left = if main_pid == 0 { LASTS } else { LASTS.saturating_sub(age) };
+        if left.is_zero() {
+            return Ok(());
+        }
+        if cx.host.clock.monotonic() >= deadline {
+            return Err(StepFailure::Refused(format!(
+                "kubelet.service does not keep running after its restart (its state is {active}). Hint: See \
+                 `journalctl -u kubelet.service` on {}",
+                cx.node
+            )));
+        }
+        cx.timed(TimeSpent::Wait, cx.host.clock.sleep(left)).await;
     }
-    Err(StepFailure::Unproven(format!(
-        "kubelet.service is not running after its restart (its state is {}). Hint: See `journalctl -u \
-         kubelet.service` on {}",
-        state.active, cx.node
-    )))
 }
 
 /// Waits, for at most `limit`, until a kubelet that has just restarted has probed these pods.
@@ -81,12 +101,13 @@ pub(crate) async fn unstick(cx: &Context, why: &str) -> HostResult<()> {
     cx.run("unstick-kubelet", &restart, &LIMITS.into()).await
 }
 
-/// Starts the kubelet if it does not run. The kubelet then starts the containers.
+/// Starts the kubelet if it does not run. The kubelet then starts the containers. It need not keep
+/// running yet, because a rollback may still have to undo what makes it fail.
 pub(crate) async fn resume(cx: &Context) -> Result<(), StepFailure> {
     if state(cx).await?.active == "active" {
         return Ok(());
     }
-    restart(cx).await
+    Ok(order_restart(cx).await?)
 }
 
 /// Stops the kubelet. The containers keep running.

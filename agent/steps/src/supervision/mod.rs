@@ -84,9 +84,8 @@ impl Failing {
     async fn look(&mut self, cx: &Context) {
         let found = not_starting::find(cx).await;
         if self.count(found.is_some())
-            && let Some(error) = found
+            && let Some(error) = found.as_deref().map(without_hints).or_else(|| self.told.clone())
         {
-            let error = without_hints(&error);
             if self.told.is_none() {
                 cx.reporter.remark(cx.step, &error);
             }

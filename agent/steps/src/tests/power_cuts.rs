@@ -113,6 +113,21 @@ fn error_of_a_pod_that_does_not_start_is_quoted_within_30_s_and_in_the_failure()
     assert_contains_all(&leased.fail("verify-control-plane"), &[&quoted]);
 }
 
+/// The Node stays Ready with the earlier version, which is all that a rollback would wait for.
+#[test]
+fn kubelet_that_keeps_crashing_counts_as_restarted_in_neither_direction() {
+    let mut leased = alone();
+    leased.carry_until("restart-kubelet");
+    leased.meddle(|machine| machine.kubelet_crashes = true);
+    let said = ["does not keep running", "kubelet.service does not start"];
+    assert_contains_all(&leased.fail("restart-kubelet"), &said);
+    let back = leased.step("install-kubelet");
+    let End::Failed(failure) = leased.undo(&back) else { panic!("the rollback has not failed") };
+    assert_contains_all(&failure, &said);
+    leased.meddle(|machine| machine.kubelet_crashes = false);
+    assert_eq!(leased.undo(&back), End::Done);
+}
+
 #[test]
 fn pod_that_failed_before_the_upgrade_is_not_blamed() {
     for (is_old, reports) in [(true, false), (false, true)] {

@@ -59,8 +59,7 @@ impl StepRunner for RestartKubelet {
         Ok(Mark::remove(cx).await?)
     }
 
-    /// The engine retries this step, because the step can fail if `systemctl` is killed. The step
-    /// does not check whether the kubelet starts; the next step checks that.
+    /// The engine retries this step, because the step can fail if `systemctl` is killed.
     fn policy(&self) -> StepPolicy {
         StepPolicy { attempts: 3, ..StepPolicy::default() }
     }
