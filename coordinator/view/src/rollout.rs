@@ -1,6 +1,6 @@
 //! Shows a rollout: each node's progress, and how long each node held its lease.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::fmt::Write as _;
 
 use jiff::Timestamp;
@@ -272,7 +272,7 @@ impl From<v1::Rollout> for RolloutView {
 /// older coordinators do not report which commands they would accept.
 fn likely_orders(phase: RolloutPhase, nodes: &[RolloutNodeView]) -> v1::AcceptedOrders {
     use RolloutPhase::{BetweenStops, Halted, Paused, Preparing, Running};
-    let changed = |node: &&RolloutNodeView| node.phase == NodePhase::Failed && node.fencing_token.is_some();
+    let changed = |node: &&RolloutNodeView| node.phase == NodePhase::Failed && node.step.is_some();
     v1::AcceptedOrders {
         pause: matches!(phase, Preparing | Running | BetweenStops),
         resume: phase == Paused,
@@ -583,12 +583,8 @@ impl RolloutView {
             let back = "return to the old nodes with `liftlock rollback --cluster`";
             ways.extend(rollback_of_all.then(|| back.to_owned()));
         } else if !rollback.is_empty() {
-            // A node that failed before its first step has nothing to undo.
-            let started: HashSet<&String> =
-                self.nodes.iter().filter(|node| node.step.is_some()).map(|node| &node.name).collect();
-            let has_started = |name: &&String| started.contains(name);
-            let rollback = commands("rollback", rollback.iter().filter(has_started).map(String::as_str));
-            ways.extend((!rollback.is_empty()).then(|| format!("undo the changes with {rollback}")));
+            let rollback = commands("rollback", rollback.iter().map(String::as_str));
+            ways.push(format!("undo the changes with {rollback}"));
         } else if *rollback_of_all && failed.is_empty() {
             ways.push("roll back the other nodes as well with `liftlock rollback --cluster`".to_owned());
         }

@@ -18,7 +18,8 @@ pub struct AcceptedOrders {
     pub resume: bool,
     /// Whether the rollout can be aborted.
     pub abort: bool,
-    /// The failed nodes that can be rolled back individually. The list has at most 10 nodes.
+    /// The failed nodes that have started a step under any lease, and can be rolled back individually.
+    /// The list has at most 10 nodes.
     pub rollback: Vec<NodeName>,
     /// Whether every changed node can be rolled back.
     pub rollback_of_all: bool,
@@ -33,7 +34,9 @@ impl Rollout {
             let pause = self.check_intent(Intent::Pause).is_ok();
             return AcceptedOrders { pause, abort, ..AcceptedOrders::default() };
         }
-        let failed = self.nodes().filter(|(_, state)| matches!(state, NodeState::Failed { .. }));
+        let failed = self.nodes().filter(|(planned, state)| {
+            matches!(state, NodeState::Failed { .. }) && state.reached(planned).is_some()
+        });
         let failed = failed.map(|(planned, _)| &planned.name).take(MAX_ROLLBACK_CHECKS);
         AcceptedOrders {
             pause: false,
@@ -146,13 +149,15 @@ impl Rollout {
 
 #[cfg(test)]
 mod tests {
+    use liftlock_proto::name::FencingToken;
     use liftlock_proto::plan::{Policy, Role};
 
     use super::*;
     use crate::fixtures::{
-        after, ended, failed, granted, granted_rollback, name, plan, planned, ready, rollback, version,
+        after, ended, failed, granted, granted_rollback, name, plan, planned, ready, retry, rollback, version,
     };
     use crate::plan::sequence::under_lease;
+    use crate::rollout::Progress;
 
     /// A rollout from v1.30.4 to v1.31.2 in which these nodes are prepared.
     fn prepared(nodes: &[(&str, Role)]) -> Rollout {
@@ -165,11 +170,19 @@ mod tests {
         let start = prepared(&[("cp1", Role::FirstControlPlane), ("w1", Role::Worker)]);
         let running = AcceptedOrders { pause: true, abort: true, ..AcceptedOrders::default() };
         assert_eq!(start.accepted_orders(), running);
-        let halted =
-            after(&start, &[granted("cp1", 1), ended("cp1", 1, None), granted("w1", 2), failed("w1", 2)]);
+        let leased = after(&start, &[granted("cp1", 1), ended("cp1", 1, None), granted("w1", 2)]);
+        let progress = Progress { index: 0, attempt: 1 };
+        let step = Event::StepReported { node: name("w1"), token: FencingToken(2), progress };
+        let halted = after(&leased, &[step, failed("w1", 2)]);
         let waiting = AcceptedOrders { abort: true, ..AcceptedOrders::default() };
         let offered = AcceptedOrders { rollback: vec![name("w1")], rollback_of_all: true, ..waiting.clone() };
         assert_eq!(halted.accepted_orders(), offered);
+        // Both leases fail before their first step, but only the retried node has something to undo.
+        assert_eq!(
+            after(&halted, &[retry("w1"), granted("w1", 3), failed("w1", 3)]).accepted_orders(),
+            offered
+        );
+        assert_eq!(after(&leased, &[failed("w1", 2)]).accepted_orders().rollback, []);
         let back = after(&halted, &[rollback("w1"), granted_rollback("w1", 3), ended("w1", 3, None)]);
         assert_eq!(back.accepted_orders(), AcceptedOrders { rollback_of_all: true, ..waiting.clone() });
         let paused = after(&start, &[Event::Paused]);
