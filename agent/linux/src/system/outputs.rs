@@ -168,7 +168,11 @@ fn as_json(record: &Record) -> Vec<u8> {
 fn write_end(folder: &Utf8Path, record: Record, how: &str, well: bool) -> HostResult<()> {
     let end = End { at_ms: RealClock.unix_ms(), how: how.to_owned(), well };
     let record = Record { end: Some(end), ..record };
-    replace(&record.path(folder), &as_json(&record), 0o600)
+    let (path, json) = (record.path(folder), as_json(&record));
+    // A full disk has no room for a second file, but the record's own block has room for its end.
+    replace(&path, &json, 0o600).or_else(|error| {
+        File::options().write(true).open(&path).and_then(|mut file| file.write_all(&json)).map_err(|_| error)
+    })
 }
 
 /// Stores the output of one command while the command runs.

@@ -82,6 +82,19 @@ async fn stored_output_has_no_secrets_and_only_root_can_read_it() {
 }
 
 #[tokio::test]
+async fn end_of_a_command_is_recorded_although_no_file_can_be_created() {
+    let node = Node::new();
+    node.prints("no space left\n");
+    let recorder = node.begin("install-kubeadm", 7, false);
+    let path = node.records().await[0].path(&outputs::folder(&node.place.layout));
+    // A folder in its place prevents the temporary file, as a full disk does.
+    fs::create_dir(path.with_file_name(format!(".{}.liftlock-part", path.file_name().unwrap()))).unwrap();
+    assert!(super::files::replace(&path, b"", 0o600).is_err());
+    recorder.finish("exit status 100", false).unwrap();
+    assert_eq!(node.records().await[0].end.as_ref().unwrap().how, "exit status 100");
+}
+
+#[tokio::test]
 async fn stored_output_has_no_gaps_or_duplicates_after_an_agent_restart() {
     let node = Node::new();
     node.prints("one\ntw");
