@@ -59,7 +59,7 @@ const LARGEST_ANSWER: usize = 64 * 1024 * 1024;
 /// The client for this node's container runtime.
 pub struct RealRuntime {
     layout: Layout,
-    files: Arc<dyn Files>,
+    pub(crate) files: Arc<dyn Files>,
     commands: Arc<dyn Commands>,
     /// The configured path of the container runtime's socket. If `None`, the agent uses the
     /// kubelet's setting. If the kubelet has no such setting, the agent tries the usual socket
@@ -69,6 +69,13 @@ pub struct RealRuntime {
     kubelet: Mutex<(Option<Instant>, Settings)>,
     /// True if the client uses CRI v1alpha2, because the runtime does not support CRI v1.
     v1alpha2: AtomicBool,
+}
+
+/// An image that the node has.
+pub(crate) struct StoredImage {
+    pub(crate) id: String,
+    /// containerd's name for the unpacked files. Other runtimes have none.
+    pub(crate) chain_id: Option<String>,
 }
 
 impl RealRuntime {
@@ -112,12 +119,12 @@ impl RealRuntime {
         settings.clone()
     }
 
-    /// containerd's name for the unpacked files of an image. `None` if the node lacks the image,
-    /// or if the runtime is not containerd.
-    pub(crate) async fn chain_id(&self, image: &str) -> HostResult<Option<String>> {
-        let info = self.image_status(image, true).await?.info.remove("info").unwrap_or_default();
-        let info: Value = serde_json::from_str(&info).unwrap_or_default();
-        Ok(info.get("chainID").and_then(Value::as_str).map(str::to_owned))
+    /// The runtime's names for an image and its files. `None` if the node lacks the image.
+    pub(crate) async fn stored_image(&self, image: &str) -> HostResult<Option<StoredImage>> {
+        let ImageStatusResponse { image, mut info } = self.image_status(image, true).await?;
+        let info: Value = serde_json::from_str(&info.remove("info").unwrap_or_default()).unwrap_or_default();
+        let chain_id = info.get("chainID").and_then(Value::as_str).map(str::to_owned);
+        Ok(image.map(|image| StoredImage { id: image.id, chain_id }))
     }
 
     /// See [`liftlock_agent_host::probe::Probe::process_of`].

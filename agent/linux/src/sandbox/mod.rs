@@ -10,6 +10,7 @@
 //! systemd then kills the programs, and the kernel drops the files.
 
 mod container;
+mod layers;
 mod outside;
 pub mod process;
 

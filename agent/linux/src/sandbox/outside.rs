@@ -12,7 +12,6 @@ use liftlock_agent_host::{HostError, HostResult, Layout};
 use liftlock_proto::argv;
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -20,12 +19,12 @@ use tokio::net::unix::pipe;
 use tokio::process::{Child, Command};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
-use super::{ANSWERS, REQUESTS, Request};
+use super::{ANSWERS, REQUESTS, Request, layers};
 use crate::runtime::RealRuntime;
 use crate::system::programs::{Programs, not_started};
 use crate::system::scratch::Scratch;
 
-/// The time limit for `systemctl` and `ctr`, and for each request to the sandbox.
+/// The time limit for `systemctl`, and for each request to the sandbox.
 const LIMIT: Duration = Duration::from_mins(1);
 
 /// Opens the sandboxes of a real machine.
@@ -52,42 +51,6 @@ impl RealSandboxes {
             turn: Arc::default(),
         }
     }
-
-    /// The folders with an image's files, the topmost first. CRI cannot tell them, and a container
-    /// of the agent's own would not last: the kubelet removes pods that it does not know.
-    async fn layers(&self, image: &str) -> HostResult<Vec<Utf8PathBuf>> {
-        let unreachable = |why: &str| HostError::Malformed {
-            what: format!("cannot get at the files of the image {image}"),
-            why: why.to_owned(),
-        };
-        let chain_id = self.runtime.chain_id(image).await?;
-        let chain_id =
-            chain_id.ok_or_else(|| unreachable("the node lacks it, or the runtime is not containerd"))?;
-        let socket = self.runtime.socket().await?;
-        let (view, remove) =
-            (argv::ctr_view(socket.as_str(), &chain_id), argv::ctr_remove_view(socket.as_str()));
-        // The view exists only if an agent was killed between the two commands that follow.
-        drop(self.programs.output(&remove, LIMIT).await);
-        let mounts = self.programs.output(&view, LIMIT).await?;
-        // containerd's garbage collector removes the view too, and is sometimes faster.
-        drop(self.programs.output(&remove, LIMIT).await);
-        layers_in(&mounts).ok_or_else(|| unreachable("containerd does not use the snapshotter overlayfs"))
-    }
-}
-
-/// Reads the output of `ctr snapshots view --mounts`. An image with one layer is a bind mount.
-fn layers_in(mounts: &str) -> Option<Vec<Utf8PathBuf>> {
-    #[derive(Deserialize)]
-    #[serde(rename_all = "PascalCase")]
-    struct Mount {
-        r#type: String,
-        source: String,
-        options: Vec<String>,
-    }
-    let [mount]: [Mount; 1] = serde_json::from_str(mounts).ok()?;
-    let lower = mount.options.iter().find_map(|option| option.strip_prefix("lowerdir="));
-    let folders = if mount.r#type == "bind" { &mount.source } else { lower? };
-    Some(folders.split(':').map(Into::into).collect())
 }
 
 #[async_trait]
@@ -213,7 +176,7 @@ impl Sandbox for RealSandbox {
 
     async fn start(&self, program: &Program) -> HostResult<Process> {
         let layers = match &program.image {
-            Some(image) => self.of.layers(image).await?,
+            Some(image) => layers::of(image, &self.of.runtime, &self.of.programs).await?,
             None => Vec::new(),
         };
         self.ask(&Request::Start { program: program.clone(), layers }, &[]).await
@@ -240,20 +203,5 @@ impl Sandbox for RealSandbox {
     ) -> HostResult<Result<Value, Denial>> {
         let (kubeconfig, server, path) = (self.of.kubeconfig.clone(), server.to_owned(), path.to_owned());
         self.ask(&Request::TryCreate { kubeconfig, server, path, object: object.clone() }, &[]).await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn layers_are_read_from_the_view_of_a_real_containerd() {
-        let layers =
-            layers_in(include_str!("../../../../tests/fixtures/v1.33/rehearsal/ctr-view/stdout")).unwrap();
-        assert!(layers.len() == 2 && layers.iter().all(|layer| layer.ends_with("fs")), "{layers:?}");
-        let one = r#"[{"Type": "bind", "Source": "/s/1/fs", "Options": ["ro", "rbind"]}]"#;
-        assert_eq!(layers_in(one), Some(vec!["/s/1/fs".into()]));
-        assert_eq!(layers_in(r#"[{"Type": "ext4", "Source": "/dev/mapper/x", "Options": []}]"#), None);
     }
 }

@@ -74,8 +74,8 @@ fn of_node(node: &PlannedNode, report: &ClusterReport, has_others: bool) -> Vec<
         (
             is_rehearsed
                 && node.role.is_control_plane()
-                && runtime.is_some_and(|name| !name.starts_with("containerd")),
-            "The static pods of {nodes} are not rehearsed, because the runtime is not containerd.",
+                && runtime.is_some_and(|name| !name.starts_with("containerd") && !name.starts_with("cri-o")),
+            "The static pods of {nodes} are not rehearsed, because the runtime is neither containerd nor CRI-O.",
         ),
         (
             node.packages.directory.is_some()
