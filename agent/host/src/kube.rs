@@ -83,10 +83,10 @@ pub trait Kube: Send + Sync {
     /// Waits until a control-plane component, such as `kube-scheduler`, has a leader. The leader is
     /// the instance that renews the component's Lease. Needs admin.conf.
     async fn wait_for_leader(&self, component: &str, limit: Duration) -> HostResult<()>;
-    /// Waits until every node runs a kube-proxy pod with the current template of the `DaemonSet`.
-    /// Returns whether this happened within the time limit. Returns true at once if the `DaemonSet`
-    /// does not exist, or if it runs on more nodes than the argument `few` allows. Needs
-    /// admin.conf.
+    /// Waits until every node runs a kube-proxy pod with the current template of the `DaemonSet`,
+    /// and each new kube-proxy has finished its start. Returns whether this happened within the time
+    /// limit. Returns true at once if the `DaemonSet` does not exist, or if it runs on more nodes
+    /// than the argument `few` allows. Needs admin.conf.
     async fn wait_for_kube_proxies(&self, few: u32, limit: Duration) -> HostResult<bool>;
     /// Waits until the taint `node.kubernetes.io/unschedulable` is removed from this node. Returns
     /// false if this takes longer than `limit`. The node controller removes the taint some time

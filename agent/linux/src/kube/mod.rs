@@ -39,6 +39,7 @@ mod detached;
 mod evictable;
 mod eviction;
 pub mod failure;
+mod kube_proxies;
 mod kubeadm_config;
 mod kured;
 mod marks;
@@ -79,10 +80,6 @@ const KUBEADM_CONFIG: &str = "/api/v1/namespaces/kube-system/configmaps/kubeadm-
 /// The API path of the Lease objects that kube-controller-manager and kube-scheduler use for leader
 /// election. Kubernetes uses these Leases since 1.17 (`--leader-elect-resource-lock`).
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
-
-/// The API path of kubeadm's `DaemonSet` for kube-proxy.
-const KUBE_PROXIES: &str = "/apis/apps/v1/namespaces/kube-system/daemonsets\
-                            ?fieldSelector=metadata.name%3Dkube-proxy";
 
 /// The API path that lists the Deployment of the cluster's DNS server: `CoreDNS`, or kube-dns in
 /// older clusters.
@@ -454,10 +451,7 @@ impl Kube for RealKube {
     }
 
     async fn wait_for_kube_proxies(&self, few: u32, limit: Duration) -> HostResult<bool> {
-        let decide =
-            |seen: WatchUpdate<Workload>| seen.objects().iter().all(|set| set.is_settled(few)).then_some(());
-        let what = "cannot watch the DaemonSet kube-proxy";
-        Ok(watch(&self.admin, what, KUBE_PROXIES, limit, decide).await?.is_ok())
+        kube_proxies::wait(&self.admin, few, limit).await
     }
 
     async fn wait_until_open(&self, limit: Duration) -> HostResult<bool> {

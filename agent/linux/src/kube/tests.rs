@@ -512,9 +512,35 @@ fn kube_proxies([generation, observed, desired, updated, available]: [i64; 5]) -
 async fn agent_waits_until_all_kube_proxy_pods_are_updated() {
     let changes = [[2, 2, 2, 1, 2], [2, 2, 2, 2, 1], [2, 2, 2, 2, 2]]
         .map(|numbers| ("MODIFIED", kube_proxies(numbers)));
-    let server = Server::of_admin([list(&[kube_proxies([2, 1, 2, 2, 2])]), events(&changes)]).await;
+    let server =
+        Server::of_admin([list(&[kube_proxies([2, 1, 2, 2, 2])]), events(&changes), list(&[])]).await;
     assert!(server.kube().wait_for_kube_proxies(3, LIMIT).await.unwrap());
-    assert_eq!(server.asked().len(), 2);
+    assert_eq!(server.asked().len(), 3);
+}
+
+// Invariant: DRAIN-4
+#[tokio::test]
+async fn agent_waits_until_a_new_kube_proxy_has_written_its_rules() {
+    let dial = |why| {
+        refusal(503, &format!("error trying to reach service: dial tcp 10.0.0.1:10256: connect: {why}"))
+    };
+    let (starting, synced) = (json!({"healthy": true}), json!({"healthy": true, "status": {"IPv4": {}}}));
+    for (age_s, answers) in [
+        (0, vec![dial("connection refused"), ok(&starting), ok(&synced)]),
+        (0, vec![dial("connection refused"), ok(json!({"lastUpdated": "before 1.33"}))]),
+        (0, vec![dial("no route to host")]),
+        (61, vec![]),
+    ] {
+        let started = Timestamp::now() - Duration::from_secs(age_s);
+        let status = json!({"containerStatuses": [{"state": {"running": {"startedAt": started}}}]});
+        let lists = [
+            list(&[kube_proxies([2, 2, 1, 1, 1])]),
+            list(&[json!({"metadata": {"name": "a"}, "status": status})]),
+        ];
+        let server = Server::of_admin([&lists[..], &answers].concat()).await;
+        assert!(server.kube().wait_for_kube_proxies(3, LIMIT).await.unwrap());
+        assert_eq!(server.asked().len(), 2 + answers.len(), "{answers:?}");
+    }
 }
 
 // Invariant: DRAIN-5

@@ -121,6 +121,11 @@ impl Workload {
                 && self.status.number_available >= desired)
     }
 
+    /// On how many nodes a `DaemonSet` must run.
+    pub(super) fn scheduled(&self) -> u32 {
+        self.status.desired_number_scheduled
+    }
+
     /// Whether the workload's controller has observed the current spec, including its pod template.
     fn is_seen(&self) -> bool {
         self.status.observed_generation >= self.metadata.generation
