@@ -214,9 +214,10 @@ fn firewall_hint(coordinator: &CoordinatorUrl, failure: &DialError) -> String {
     if find_cause::<rustls::Error>(failure).is_some() {
         return String::new();
     }
+    // A reload of firewalld can flush kube-proxy's rules, so the hint avoids it.
     format!(
         ". Hint: Check that the coordinator runs, and that its firewall opens TCP port {0}. With firewalld, run \
-         `firewall-cmd --permanent --add-port={0}/tcp` and `firewall-cmd --reload` there",
+         `firewall-cmd --add-port={0}/tcp` there, and again with --permanent",
         coordinator.port()
     )
 }
