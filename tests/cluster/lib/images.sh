@@ -20,7 +20,7 @@ images() { # VERSION...
   local version
   for version in "$@"; do
     [ -e "$(image_archive "$version")" ] && continue
-    need busybox-static iptables nftables conntrack gcc libc6-dev
+    need busybox-static iptables nftables conntrack ipset netbase gcc libc6-dev
     cached "$(image_archive_name "$version")" image_archive_make "$version"
   done
 }
@@ -140,8 +140,8 @@ kube_proxy_files() {
   program_files "$1"
   # The iptables plugins need further libraries. For example, the plugin `statistic`, which
   # distributes a Service's requests, needs libm.
-  for file in /usr/sbin/{xtables-legacy-multi,nft,conntrack} "$plugins"/*; do install -D "$file" "$1$file"; done
-  with_libraries "$1" /usr/sbin/{xtables-legacy-multi,nft,conntrack} "$plugins"/*
+  for file in /usr/sbin/{xtables-legacy-multi,nft,conntrack,ipset} /etc/protocols "$plugins"/*; do install -D "$file" "$1$file"; done
+  with_libraries "$1" /usr/sbin/{xtables-legacy-multi,nft,conntrack,ipset} "$plugins"/*
   for applet in iptables ip6tables; do
     ln -s xtables-legacy-multi "$1/usr/sbin/$applet"
     ln -s xtables-legacy-multi "$1/usr/sbin/$applet-save"

@@ -6,6 +6,8 @@ CRI_SOCKET=unix:///run/containerd/containerd.sock
 # scenario that sets this variable must start the external etcd before kubeadm runs.
 EXTERNAL_ETCD=''
 PROXY_MODE=iptables
+# Whether the kubelets and kube-proxy get kubeadm's default settings, with which they fail in containers.
+KUBEADM_DEFAULTS=''
 
 # preflight VERSION [CHECK...]: prints the option that makes kubeadm ignore these checks and the
 # checks that `passed_over` lists
@@ -69,10 +71,9 @@ $(settings_for_containers)
 CONFIG
 }
 
-# settings_for_containers: ends kube-proxy's configuration, and adds the kubelet's. Prints nothing if
-# all nodes are machines, so that those have kubeadm's defaults.
+# settings_for_containers: ends kube-proxy's configuration, and adds the kubelet's
 settings_for_containers() {
-  ! all_are_vms || return 0
+  [ -z "$KUBEADM_DEFAULTS" ] || return 0
   cat <<CONFIG
 # A container is not allowed to change the host's conntrack settings. The zeros tell kube-proxy to
 # leave these settings unchanged.

@@ -130,6 +130,20 @@ node_install() { # NODE VERSION
   if since 32 "$2"; then on "$1" touch /etc/kubernetes/manifests/.kubelet-keep; fi
 }
 
+# debs_download INTO PACKAGE...: downloads what a container lacks for these Debian packages
+debs_download() {
+  local apt=(apt-get -qq --yes --no-install-recommends --download-only -o "Dir::State::status=$1.status" -o "Dir::Cache::archives=$1" -o Debug::NoLocking=1)
+  mkdir -p "$1/partial"
+  tar -xOf "$CACHE/node-$NODE_KEY.tar" ./var/lib/dpkg/status > "$1.status"
+  "${apt[@]}" install "${@:2}" || { apt-get -qq update && "${apt[@]}" install "${@:2}"; }
+  rm -rf "$1.status" "$1/partial" "$1/lock"
+}
+
+debs_install() { # CONTAINER FOLDER
+  docker cp "$2" "$PREFIX$1:/srv/debs"
+  on "$1" sh -c 'apt-get -qq update && DEBIAN_FRONTEND=noninteractive apt-get -qq install -y --no-install-recommends /srv/debs/*.deb && rm -r /srv/debs'
+}
+
 # sandbox_image VERSION: the pause image that this version's kubeadm names
 sandbox_image() { "$(programs "$1")/kubeadm" config images list --kubernetes-version "$1" 2>/dev/null | grep /pause:; }
 

@@ -12,7 +12,7 @@ rpms() { # VERSION...
   local version
   need rpm createrepo-c
   for version in "$@"; do cached "$(rpms_name "$version")" rpms_build "$version"; done
-  cached "dnf-$NODE_KEY" dnf_download
+  cached "dnf-$NODE_KEY" debs_download dnf rpm
 }
 
 rpms_build() { # INTO VERSION
@@ -45,25 +45,14 @@ rpm_spec() { # NAME VERSION
   printf '%s\n' "${files[@]}"
 }
 
-# dnf_download: downloads the Debian packages that a node needs for dnf
-dnf_download() { # INTO
-  local apt=(apt-get -qq --yes --no-install-recommends --download-only -o "Dir::State::status=$1.status" -o "Dir::Cache::archives=$1" -o Debug::NoLocking=1)
-  mkdir -p "$1/partial"
-  tar -xOf "$CACHE/node-$NODE_KEY.tar" ./var/lib/dpkg/status > "$1.status"
-  "${apt[@]}" install dnf rpm || { apt-get -qq update && "${apt[@]}" install dnf rpm; }
-  rm -rf "$1.status" "$1/partial" "$1/lock"
-}
-
 # dnf_install NODE VERSION: installs dnf, and then installs the Kubernetes packages with dnf. dpkg
 # does not know these packages. The rpm database goes in /var/lib/rpm, as on Red Hat. By default,
 # Debian would put it in root's home folder, which is a protected path.
 dnf_install() {
-  docker cp "$CACHE/dnf-$NODE_KEY" "$PREFIX$1:/srv/dnf"
+  debs_install "$1" "$CACHE/dnf-$NODE_KEY"
   docker cp "$CACHE/$(rpms_name "$2")" "$PREFIX$1:/srv/rpms"
-  on "$1" apt-get -qq update
-  on "$1" sh -c 'DEBIAN_FRONTEND=noninteractive apt-get -qq install -y --no-install-recommends /srv/dnf/*.deb'
   echo '%_dbpath /var/lib/rpm' | on "$1" install -D -m 0644 /dev/stdin /etc/rpm/macros.database
-  on "$1" sh -c 'mkdir -p /etc/yum.repos.d && dnf install --assumeyes /srv/rpms/*.rpm && rm -r /srv/dnf /srv/rpms'
+  on "$1" sh -c 'mkdir -p /etc/yum.repos.d && dnf install --assumeyes /srv/rpms/*.rpm && rm -r /srv/rpms'
   on "$1" systemctl enable --quiet kubelet
 }
 

@@ -10,7 +10,6 @@ VM_PACKAGES=(linux-image-cloud-amd64 udev systemd systemd-sysv dbus containerd r
 VM_KERNEL_OPTIONS=''
 
 is_vm() { [[ " $VMS " == *" $1 "* ]]; } # NODE
-all_are_vms() { local node; for node in $(nodes); do is_vm "$node" || return 1; done; }
 
 # A host without the processor's help may have a /dev/kvm too, which boots only kernels made for it.
 has_kvm() { [ -w /dev/kvm ] && grep --quiet --word-regexp --extended-regexp 'vmx|svm' /proc/cpuinfo; }
@@ -52,7 +51,7 @@ vm_configure() { # NODE ROOT
   printf '%s\n' br_netfilter overlay > "$2/etc/modules-load.d/pods.conf"
   ln -s /run/pods-resolv.conf "$2/etc/resolv.conf"
   # kubeadm's default for the kubelet is the driver systemd.
-  ! all_are_vms || printf '%s\n' '[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]' 'runtime_type = "io.containerd.runc.v2"' \
+  [ -z "$KUBEADM_DEFAULTS" ] || printf '%s\n' '[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]' 'runtime_type = "io.containerd.runc.v2"' \
     'options = {SystemdCgroup = true}' >> "$2/etc/containerd/config.toml"
   # A cut first freezes system.slice, and then still asks the node for its files.
   echo 'UsePAM no' > "$2/etc/ssh/sshd_config.d/node.conf"
@@ -79,7 +78,8 @@ UNIT
 
 # vm_start NODE: takes the mounted disk from the host, and boots from it. The tap device ends with QEMU.
 vm_start() {
-  local disk=$DISKS/$1 tap processor=(-accel tcg)
+  # With a thread for each emulated processor, a kernel that patches its own code sometimes panics.
+  local disk=$DISKS/$1 tap processor=(-accel 'tcg,thread=single')
   ! has_kvm || processor=(-accel kvm -cpu host)
   tap=vm$(node_address "$1" | digest -)
   disk_unmount "$1"

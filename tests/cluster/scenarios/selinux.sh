@@ -16,6 +16,11 @@ before_kubeadm() {
   vm_restart "$1"
 }
 
+# labels NODE: the types of the files that an upgrade or an undo writes
+labels() { on "$1" stat --format '%n %C' /usr/bin/kube{adm,let,ctl} /etc/kubernetes/{manifests,pki,kubelet.conf} /var/lib/kubelet/{config.yaml,kubeadm-flags.env} | sed -E 's/ \w+:\w+:/ /'; }
+
+before() { for node in $VMS; do labels "$node" > "$LOGS/labels-$node.txt"; done; }
+
 after() {
   local node
   check_raised "$TO"
@@ -30,6 +35,6 @@ proof() {
   is_undone
   for node in $VMS; do
     [ "$(on "$node" getenforce)" = Enforcing ] || echo "SELinux does not enforce on $node"
-    on "$node" restorecon -R -n -v /etc/kubernetes /usr/bin
+    labels "$node" | diff "$LOGS/labels-$node.txt" - || echo "a file on $node has another label"
   done
 }
