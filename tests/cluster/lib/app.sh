@@ -16,8 +16,11 @@ apps_ready() {
 # control planes
 app_manifest() {
   local everywhere='/^      # A cluster of one worker/,/control-plane, operator/d'
+  # An emulated kube-proxy can need 20 s to drop a pod, so the pod must answer for longer.
+  local lingering='s/sleep, "5"/sleep, "45"/; s/PeriodSeconds: 30/PeriodSeconds: 70/'
   ((WORKERS > 1)) || everywhere=''
-  sed -e "s|policy/v1beta1|$(budget_api "$FROM")|" -e "$everywhere" "$HERE/app/app.yaml"
+  if [ -z "$VMS" ] || has_kvm; then lingering=''; fi
+  sed -e "s|policy/v1beta1|$(budget_api "$FROM")|" -e "$lingering" -e "$everywhere" "$HERE/app/app.yaml"
 }
 
 app_start() {
