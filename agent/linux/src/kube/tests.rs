@@ -524,10 +524,12 @@ async fn agent_waits_until_a_new_kube_proxy_has_written_its_rules() {
     let dial = |why| {
         refusal(503, &format!("error trying to reach service: dial tcp 10.0.0.1:10256: connect: {why}"))
     };
-    let (starting, synced) = (json!({"healthy": true}), json!({"healthy": true, "status": {"IPv4": {}}}));
+    let starting = json!({"healthy": true});
+    let synced = include_str!("../../../../tests/fixtures/v1.33/kube-proxy-healthz.json");
+    let earlier = include_str!("../../../../tests/fixtures/v1.32/kube-proxy-healthz.json");
     for (age_s, answers) in [
-        (0, vec![dial("connection refused"), ok(&starting), ok(&synced)]),
-        (0, vec![dial("connection refused"), ok(json!({"lastUpdated": "before 1.33"}))]),
+        (0, vec![dial("connection refused"), ok(&starting), ok(synced)]),
+        (0, vec![dial("connection refused"), ok(earlier)]),
         (0, vec![dial("no route to host")]),
         (61, vec![]),
     ] {
