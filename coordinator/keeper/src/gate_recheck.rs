@@ -149,6 +149,12 @@ impl State {
         if !unasked.is_empty() {
             round.workers.extend(self.ask(unasked, false, 0));
         }
+        // If the plan has only workers, a restarted coordinator knows no control plane until one reports.
+        let mut unasked = self.control_planes();
+        unasked.retain(|node| !round.control_planes.contains_key(node));
+        if !unasked.is_empty() {
+            round.control_planes.extend(self.ask(unasked, false, 0));
+        }
         let (is_late, silent) = (round.is_late(clock), self.unanswered(&round.control_planes));
         let has_answer =
             round.control_planes.iter().any(|(node, number)| self.facts.answered(node) >= *number);
