@@ -64,15 +64,20 @@ cut_after_write() {
 # first has written the file, and before the agent can sync it. That node needs ext4: XFS writes a truncated
 # file out as soon as any reader closes it, and only ext4 has an option against that.
 cut_inside_write() {
-  local pid tracer
+  local pid tracer freezer end=$((SECONDS + 300))
+  freezer=$(freezer_of "$1")
   pid=$(kubeadm_upgrade_pid "$1") || die "kubeadm upgrade does not run on $1"
   mount -o remount,noauto_da_alloc "$DISKS/$1"
   : > "$LOGS/strace.txt"
   strace --follow-forks --attach "$pid" --output "$LOGS/strace.txt" --string-limit 0 --trace-path "$2" \
     --trace write --inject write:delay_exit=300s &
   tracer=$!
-  within 300 "kubeadm's write of $2 on $1" grep DELAYED "$LOGS/strace.txt"
-  freeze "$1" "$(freezer_of "$1")"
+  # `within` asks only once a second, and any sync on the node in that time would save the file.
+  until [[ $(< "$LOGS/strace.txt") == *DELAYED* ]]; do
+    ((SECONDS < end)) || die "kubeadm on $1 has not written $2"
+    sleep 0.01
+  done
+  freeze "$1" "$freezer"
   # Otherwise strace would sit out the delay, and the killed kubeadm could not exit.
   kill -KILL "$tracer"
   wait "$tracer" || true
