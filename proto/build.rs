@@ -33,7 +33,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     for file in [Path::new("etcd/rpc.proto"), Path::new("cri/runtime.proto"), &alpha] {
         let include = file.parent().ok_or("a proto file has a folder")?;
         let set = protox::compile([file], [include])?;
-        tonic_prost_build::configure().compile_fds(set)?;
+        // A stand-in runtime need not answer every call.
+        let is_cri = !file.starts_with("etcd");
+        tonic_prost_build::configure().generate_default_stubs(is_cri).compile_fds(set)?;
     }
 
     // This file has the same package as `etcd/rpc.proto`, so its code needs a folder of its own.

@@ -1,9 +1,11 @@
 //! What a cluster runs besides Kubernetes, as far as that decides whether an upgrade is safe.
 
+use crate::v1::{InstalledFacts, InstalledWorkload};
+
 /// What the API shows. A part that cannot be read has the reason instead.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Installed {
-    /// The workloads that are not scaled to zero.
+    /// See [`InstalledFacts::workloads`].
     pub workloads: Result<Vec<InstalledWorkload>, String>,
     /// The `APIService`s whose servers do not answer.
     pub unavailable_api_services: Result<Vec<String>, String>,
@@ -17,27 +19,21 @@ pub struct Installed {
 
 impl Default for Installed {
     fn default() -> Self {
-        Self {
-            workloads: Ok(Vec::new()),
-            unavailable_api_services: Ok(Vec::new()),
-            se_linux_drivers: Ok(Vec::new()),
-            has_ipvs: Ok(false),
-            has_zero_event_rate: Ok(false),
-        }
+        InstalledFacts::default().into()
     }
 }
 
-/// What a workload's labels and pod template say about its software.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct InstalledWorkload {
-    /// Such as `Deployment shop/cart`.
-    pub name: String,
-    /// The images of its containers, without those of init containers.
-    pub images: Vec<String>,
-    /// The label `helm.sh/chart`, such as `shop-1.2.3`; may be empty.
-    pub chart: String,
-    /// The label `app.kubernetes.io/version`; may be empty.
-    pub app_version: String,
-    /// Whether its pods have a `gitRepo` volume.
-    pub has_git_repo: bool,
+impl From<InstalledFacts> for Installed {
+    fn from(facts: InstalledFacts) -> Self {
+        fn joined<T>(value: T, unread: String) -> Result<T, String> {
+            if unread.is_empty() { Ok(value) } else { Err(unread) }
+        }
+        Self {
+            workloads: joined(facts.workloads, facts.workloads_unread),
+            unavailable_api_services: joined(facts.unavailable_api_services, facts.api_services_unread),
+            se_linux_drivers: joined(facts.se_linux_drivers, facts.drivers_unread),
+            has_ipvs: joined(facts.has_ipvs, facts.mode_unread),
+            has_zero_event_rate: joined(facts.has_zero_event_rate, facts.event_rate_unread),
+        }
+    }
 }

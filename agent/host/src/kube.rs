@@ -88,6 +88,9 @@ pub trait Kube: Send + Sync {
     /// limit. Returns true at once if the `DaemonSet` does not exist, or if it runs on more nodes
     /// than the argument `few` allows. Needs admin.conf.
     async fn wait_for_kube_proxies(&self, few: u32, limit: Duration) -> HostResult<bool>;
+    /// The nodes whose kube-proxy runs, but has not finished its start. This reads all pods of
+    /// kube-system, so it suits only small clusters. Needs admin.conf.
+    async fn starting_kube_proxies(&self) -> HostResult<Vec<String>>;
     /// Waits until the taint `node.kubernetes.io/unschedulable` is removed from this node. Returns
     /// false if this takes longer than `limit`. The node controller removes the taint some time
     /// after the node was uncordoned (pkg/controller/nodelifecycle, `doNoScheduleTaintingPass`).

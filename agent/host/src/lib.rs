@@ -121,6 +121,12 @@ impl Host {
 
     /// The kernel's identifier of the current boot. Empty if the kernel provides none.
     pub async fn boot_id(&self) -> HostResult<String> {
+        // A simulated node gets an ID of its own when it reboots.
+        if self.layout.root != "/"
+            && let Some(own) = self.files.read(&self.layout.at("/proc/sys/kernel/random/boot_id")).await?
+        {
+            return Ok(String::from_utf8_lossy(&own).into_owned());
+        }
         files::boot_id(self.files.as_ref()).await
     }
 }

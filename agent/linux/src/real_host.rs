@@ -78,7 +78,9 @@ pub fn host(config: &RealConfig) -> HostResult<Host> {
     );
     Ok(Host {
         detour: config.api_detour.then(|| Arc::new(RealDetour::new(&layout, config.path.clone())) as _),
-        sandboxes: (layout.root == "/").then(|| Arc::new(sandboxes) as _),
+        // A simulated node rehearses only if it imitates the programs of a sandbox.
+        sandboxes: (layout.root == "/" || layout.at("/usr/bin/setpriv").exists())
+            .then(|| Arc::new(sandboxes) as _),
         probe: (config.node_proof && layout.root == "/").then(|| Arc::new(probe) as _),
         layout,
         files,

@@ -5,6 +5,7 @@ use liftlock_agent_host::{EtcdMember, Host, HostResult};
 use liftlock_agent_node::edits::FIRST_WITH_PATCHES;
 use liftlock_agent_node::kubeadm_config::ClusterConfiguration;
 use liftlock_agent_node::static_pod::StaticPod;
+use liftlock_proto::kube_proxy::MAX_NODES_TO_WAIT_FOR;
 use liftlock_proto::v1::{self, EtcdFacts, EtcdMemberFacts, EtcdPinFacts, HealthFacts};
 use liftlock_proto::workload::WorkloadHealth;
 use prost::Message as _;
@@ -117,6 +118,12 @@ fn within_limit(all: Vec<WorkloadHealth>) -> HealthFacts {
         facts.workloads.len()
     );
     HealthFacts { unread, ..HealthFacts::default() }
+}
+
+/// The nodes whose kube-proxy is still starting. Empty in a cluster that is too large to wait for them.
+pub(crate) async fn starting_kube_proxies(host: &Host, nodes: usize) -> HostResult<Vec<String>> {
+    let is_small = u32::try_from(nodes).is_ok_and(|nodes| nodes <= MAX_NODES_TO_WAIT_FOR);
+    if is_small { host.kube.starting_kube_proxies().await } else { Ok(Vec::new()) }
 }
 
 /// kured's locks.

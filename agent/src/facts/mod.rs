@@ -211,13 +211,19 @@ async fn cluster_facts(host: &Host, local_etcd: bool, errors: &mut Errors) -> Op
     };
     let members = errors.note(members.transpose()).unwrap_or_default();
     let api = Api::from(host);
-    let (surveyed, health, kured, etcd_pin, admission) = futures::join!(
+    let (mut surveyed, kube_proxies, health, kured, etcd_pin, admission) = futures::join!(
         survey::cluster(&api, &nodes),
+        cluster::starting_kube_proxies(host, nodes.len()),
         cluster::health(host),
         cluster::kured(host),
         cluster::etcd_pin(host),
         survey::admission::admission(&api, &nodes)
     );
+    surveyed.workloads = surveyed.workloads.map(|found| {
+        let found =
+            kube_proxies.map(|starting_kube_proxies| v1::WorkloadFacts { starting_kube_proxies, ..found });
+        or_unread(found, |facts| &mut facts.unread)
+    });
     let voters = members.iter().filter(|member| !member.learner);
     let healthy =
         voters.clone().filter(|member| matches!(&member.status, Ok(status) if status.errors.is_empty()));

@@ -27,12 +27,12 @@ pub(crate) async fn find(host: &Host, signing: &Signing, queries: Vec<ObjectQuer
     all
 }
 
-async fn read(
+/// Where the objects of a query are, or why this agent cannot report them.
+pub(crate) async fn resource(
     host: &Host,
     signing: &Signing,
     query: &ObjectQuery,
-    room: &mut usize,
-) -> Result<Vec<String>, String> {
+) -> Result<Resource, String> {
     let ObjectQuery { api_version, kind, .. } = query;
     query.validate()?;
     if !may_report(signing, query) {
@@ -42,8 +42,16 @@ async fn read(
              /etc/liftlock/agent.toml, and restart the agent"
         ));
     }
-    let resource = host.objects.resource(api_version, kind).await.map_err(|error| error.to_string())?;
-    let resource = resource.ok_or_else(|| format!("the cluster has no kind {kind} in {api_version}"))?;
+    liftlock_agent_survey::resource(&host.into(), api_version, kind).await
+}
+
+async fn read(
+    host: &Host,
+    signing: &Signing,
+    query: &ObjectQuery,
+    room: &mut usize,
+) -> Result<Vec<String>, String> {
+    let resource = resource(host, signing, query).await?;
     let (mut objects, mut left) = (Vec::new(), Some(*room));
     let mut keep = |object: Value| {
         let kept = without_secrets(&object).to_string();

@@ -21,7 +21,7 @@ use liftlock_agent_node::invitation::{self, NotInvited};
 use liftlock_agent_node::new_pod_first;
 use liftlock_agent_node::protect::report;
 use liftlock_agent_rehearsal::rehearse_rollback;
-use liftlock_agent_survey::manifests;
+use liftlock_agent_survey::{Api, installed, manifests};
 use liftlock_proto::frozen::UNKNOWN_QUESTION;
 use liftlock_proto::name::{FencingToken, NameError, NodeName};
 use liftlock_proto::plan::Role;
@@ -29,7 +29,7 @@ use liftlock_proto::v1;
 use liftlock_proto::v1::answer::Outcome;
 use liftlock_proto::v1::asked::Kind;
 use liftlock_proto::v1::reply::Kind as ReplyKind;
-use liftlock_proto::v1::{Answer, Reply};
+use liftlock_proto::v1::{Answer, DescribeWorkloads, Reply, WorkloadDescription};
 use liftlock_proto::version::VersionError;
 
 use crate::doctor;
@@ -164,6 +164,20 @@ fn needs_idleness(kind: &Kind) -> bool {
     )
 }
 
+async fn workloads(place: &AgentContext, wanted: &DescribeWorkloads) -> Result<WorkloadDescription, NoReply> {
+    let (host, api) = (&place.host, Api::from(&place.host));
+    let mut found = host.kube.workloads().await?;
+    if wanted.manifests {
+        let manifests = manifests::read(&api, &wanted.removed_apis, &wanted.gone_apis);
+        (found.manifests, found.installed) = Some(futures::join!(manifests, installed::read(&api))).unzip();
+    }
+    for query in &wanted.checked {
+        let resource = crate::facts::objects::resource(host, &place.resources.signing, query).await;
+        found.unreportable.push(resource.err().unwrap_or_default());
+    }
+    Ok(found)
+}
+
 /// Answers a question. Some questions require an idle node, that is, a node with no running lease.
 /// For those, `idle` says whether the node is idle. For other questions, `idle` is `None`.
 async fn reply(
@@ -176,13 +190,7 @@ async fn reply(
     match kind {
         Kind::ListBackups(_) => Ok(ReplyKind::Backups(Inventory::take(host, node).await?.into())),
         Kind::DescribeEtcd(_) => Ok(ReplyKind::Etcd(describe(host).await)),
-        Kind::DescribeWorkloads(wanted) => {
-            let mut workloads = host.kube.workloads().await?;
-            if wanted.manifests {
-                workloads.manifests = Some(manifests::read(&host.into(), &wanted.removed_apis, &[]).await);
-            }
-            Ok(ReplyKind::Workloads(workloads))
-        }
+        Kind::DescribeWorkloads(wanted) => Ok(ReplyKind::Workloads(workloads(place, &wanted).await?)),
         Kind::DescribeReplicas(wanted) => Ok(ReplyKind::Replicas(host.kube.replicas(&wanted).await?)),
         Kind::StartNewPods(wanted) => {
             Ok(ReplyKind::Replicas(new_pod_first::start(host.kube.as_ref(), &wanted).await?))

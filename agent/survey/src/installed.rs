@@ -2,8 +2,10 @@
 
 #![expect(clippy::indexing_slicing, reason = "a missing field of a JSON value is null")]
 
+use std::collections::BTreeSet;
+
 use liftlock_agent_node::yaml;
-use liftlock_proto::installed::{Installed, InstalledWorkload};
+use liftlock_proto::v1::{InstalledFacts, InstalledWorkload};
 use serde_json::Value;
 
 use crate::Api;
@@ -16,7 +18,8 @@ const WORKLOADS: [(&str, &str, &str); 4] = [
     ("CronJob", "/apis/batch/v1/cronjobs", "/spec/jobTemplate/spec/template/spec"),
 ];
 
-pub(crate) async fn read(api: &Api) -> Installed {
+/// Never fails: a part that cannot be read has the reason instead.
+pub async fn read(api: &Api) -> InstalledFacts {
     let (workloads, unavailable_api_services, se_linux_drivers, mode, event_rate) = futures::join!(
         workloads(api),
         names(api, "/apis/apiregistration.k8s.io/v1/apiservices", is_unavailable),
@@ -24,20 +27,27 @@ pub(crate) async fn read(api: &Api) -> Installed {
         setting(api, "kube-proxy", "config.conf", "mode"),
         setting(api, "kubelet-config", "kubelet", "eventRecordQPS"),
     );
-    Installed {
-        workloads,
-        unavailable_api_services,
-        se_linux_drivers,
-        has_ipvs: mode.map(|mode| mode == "ipvs"),
-        has_zero_event_rate: event_rate.map(|rate| rate == 0),
-    }
+    let mut facts = InstalledFacts::default();
+    (facts.workloads, facts.workloads_unread) = parted(workloads);
+    (facts.unavailable_api_services, facts.api_services_unread) = parted(unavailable_api_services);
+    (facts.se_linux_drivers, facts.drivers_unread) = parted(se_linux_drivers);
+    (facts.has_ipvs, facts.mode_unread) = parted(mode.map(|mode| mode == "ipvs"));
+    (facts.has_zero_event_rate, facts.event_rate_unread) = parted(event_rate.map(|rate| rate == 0));
+    facts
+}
+
+fn parted<T: Default>(read: Result<T, String>) -> (T, String) {
+    read.map_or_else(|why| (T::default(), why), |value| (value, String::new()))
 }
 
 async fn workloads(api: &Api) -> Result<Vec<InstalledWorkload>, String> {
-    let mut found = Vec::new();
+    let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
     for (kind, path, pods) in WORKLOADS {
         let mut add = |object: Value| {
-            found.extend(workload(kind, &object, pods));
+            found.extend(workload(kind, &object, pods).filter(|one| {
+                seen.insert((one.images.clone(), one.chart.clone(), one.app_version.clone()))
+                    || one.has_git_repo
+            }));
             true
         };
         api.objects.scan(path, &mut add).await.map_err(|error| error.to_string())?;

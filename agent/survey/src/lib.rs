@@ -3,14 +3,14 @@
 
 use std::sync::Arc;
 
-use liftlock_agent_host::objects::Objects;
+use liftlock_agent_host::objects::{Objects, Resource};
 use liftlock_agent_host::{Clock, Host, HostResult, Kube, NodeState, Replicas};
 use liftlock_agent_node::kubeadm_config::{self, ClusterConfiguration};
 use liftlock_proto::v1::{self, ArgumentFacts, ClusterFacts, ClusterNode, ExtraArgument, WorkloadFacts};
 
 pub mod admission;
 mod helm;
-mod installed;
+pub mod installed;
 mod labels;
 mod last_applied;
 pub mod manifests;
@@ -93,9 +93,19 @@ async fn workloads(api: &Api) -> WorkloadFacts {
             name,
             pods: Some(v1::Replicas { wanted, ready }),
         });
-        WorkloadFacts { unread: String::new(), unready: unready.collect() }
+        WorkloadFacts { unready: unready.collect(), ..WorkloadFacts::default() }
     });
     or_unread(found, |facts| &mut facts.unread)
+}
+
+/// Where the API server keeps the objects of a kind, or why that is unknown.
+pub async fn resource(api: &Api, api_version: &str, kind: &str) -> Result<Resource, String> {
+    let resource = api.objects.resource(api_version, kind).await.map_err(|error| error.to_string())?;
+    resource.ok_or_else(|| {
+        format!(
+            "the cluster has no kind {kind} in {api_version}. Hint: `kubectl api-resources` lists the kinds"
+        )
+    })
 }
 
 /// The flags that kubeadm-config sets for the components of the control plane.

@@ -11,9 +11,10 @@ use liftlock_agent_host::Clock as _;
 use liftlock_agent_linux::kube::failure::described;
 use liftlock_agent_linux::kube::{RealKube, client};
 use liftlock_agent_linux::system::RealClock;
-use liftlock_proto::installed::Installed;
 use liftlock_proto::secrets::shown_url;
-use liftlock_proto::v1::{AdmissionFacts, ClusterFacts, ManifestFacts, RequestedApi, WorkloadDescription};
+use liftlock_proto::v1::{
+    AdmissionFacts, ClusterFacts, InstalledFacts, ManifestFacts, RequestedApi, WorkloadDescription,
+};
 use liftlock_proto::version::KubernetesVersion;
 use serde_json::Value;
 use tokio::time::timeout;
@@ -76,7 +77,7 @@ pub struct Survey {
     /// Helm's releases and kubectl's annotations.
     pub manifests: ManifestFacts,
     /// What the cluster runs besides Kubernetes.
-    pub installed: Installed,
+    pub installed: InstalledFacts,
 }
 
 /// A Node, and how to reach its machine.
@@ -169,9 +170,9 @@ impl Cluster {
         }
     }
 
-    /// Whether the API server says that it does not know this kind.
-    pub async fn lacks_kind(&self, api_version: &str, kind: &str) -> bool {
-        matches!(self.api.objects.resource(api_version, kind).await, Ok(None))
+    /// Fails with the reason unless the API server says that it knows this kind.
+    pub async fn require_kind(&self, api_version: &str, kind: &str) -> Result<(), String> {
+        crate::resource(&self.api, api_version, kind).await.map(drop)
     }
 
     /// The cluster's Nodes, or why they cannot be listed.

@@ -76,6 +76,9 @@ pub struct ClusterFindings {
     /// The Deployments and `DaemonSets` in kube-system that have fewer ready pods than desired.
     /// `CoreDNS` is not included.
     pub unready_workloads: Fact<Vec<Workload>>,
+    /// The nodes whose kube-proxy has not written its rules yet. Known together with
+    /// `unready_workloads`.
+    pub starting_kube_proxies: Vec<String>,
     /// Additional arguments that kubeadm-config sets for control plane components.
     pub extra_arguments: Fact<Vec<ExtraArgument>>,
     /// The etcd release that is pinned in the `ConfigMap` kubeadm-config.
@@ -122,6 +125,7 @@ impl Default for ClusterFindings {
             external_etcd: not_reported(),
             kubeadm_api_version: String::new(),
             unready_workloads: not_reported(),
+            starting_kube_proxies: Vec::new(),
             extra_arguments: not_reported(),
             etcd_pin: not_reported(),
             stored: not_reported(),

@@ -99,6 +99,7 @@ pub(super) fn cluster(control_planes: u32, workers: u32, present: KubernetesVers
                 external_etcd: not_reported(),
                 kubeadm_api_version: String::new(),
                 unready_workloads: Ok(Vec::new()),
+                starting_kube_proxies: Vec::new(),
                 extra_arguments: Ok(Vec::new()),
                 etcd_pin: Ok(EtcdPin::default()),
                 degraded_storage: Ok(Vec::new()),

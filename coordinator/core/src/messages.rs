@@ -19,6 +19,7 @@ use crate::rollout::membership::under_lease;
 use crate::rollout::path_progress::Stop;
 use crate::rollout::{Lease, NodeState, Phase, Progress, Rollout, Timings};
 
+mod compatibility;
 mod conduct;
 mod edits;
 mod restoration;

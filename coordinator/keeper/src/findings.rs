@@ -149,6 +149,11 @@ fn of_cluster(
         etcd: fact!(seeing_etcd.etcd, found => etcd(found, certificates)),
         external_etcd: fact!(facts.external_etcd, found => etcd(found, certificates)),
         unready_workloads: fact!(facts.workloads, found => found.unready.iter().map(|one| workload(one, facts)).collect()),
+        starting_kube_proxies: facts
+            .workloads
+            .iter()
+            .flat_map(|found| found.starting_kube_proxies.clone())
+            .collect(),
         extra_arguments: fact!(facts.arguments, found => found.arguments.iter().map(argument).collect()),
         kubeadm_api_version: facts.kubeadm_api_version.clone(),
         etcd_pin: fact!(facts.etcd_pin, found => etcd_pin(found)),

@@ -8,16 +8,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use liftlock_core::messages;
+use liftlock_core::plan::compatibility::{Compatibility, Table};
 use liftlock_core::plan::forecast::{Budget, Machine, PodGroup, Requests, Room, Workloads, forecast};
-use liftlock_core::plan::gates::stored_manifests;
+use liftlock_core::plan::gates::request::HEALTH_CHECKS;
+use liftlock_core::plan::gates::{add_ons, stored_manifests};
 use liftlock_core::plan::path::Path;
 use liftlock_core::plan::refusal::Refusal;
 use liftlock_core::rollout::conduct::Conduct;
 use liftlock_core::rollout::duration::durations;
+use liftlock_core::rollout::health_checks::{HealthCheck, MOST_CHECKS, first_unreadable};
 use liftlock_proto::name::NodeName;
 use liftlock_proto::v1;
 use liftlock_proto::v1::asked::Kind as Asked;
 use liftlock_proto::v1::reply::Kind;
+use liftlock_proto::version::KubernetesVersion;
 
 use super::{Keeper, KeeperError, Result, State};
 
@@ -27,6 +31,17 @@ const LIMIT: Duration = Duration::from_secs(30);
 /// Each Node adds this to the limit.
 const LIMIT_PER_NODE: Duration = Duration::from_millis(50);
 
+/// What the cluster's workloads say about a path.
+#[derive(Debug)]
+pub struct Outlook {
+    /// What the drains will do.
+    pub forecast: v1::Forecast,
+    /// Whether the add-ons fit the target; `None` unless the path is an upgrade.
+    pub compatibility: Option<v1::Compatibility>,
+    /// The refusals of the gates that need the workloads.
+    pub refusals: Vec<Refusal>,
+}
+
 impl Keeper {
     /// Returns the current workloads of the cluster, or the reason why they are unknown. Asks the
     /// control planes in turn until one of them answers. Changes nothing.
@@ -34,11 +49,20 @@ impl Keeper {
         self.describe_workloads(v1::DescribeWorkloads::default()).await
     }
 
-    /// Like [`Self::workloads`], but also reads the stored manifests that this path could break.
-    pub async fn workloads_for(&self, path: &Path) -> Result<Workloads, String> {
-        let (from, to) = path.versions();
-        let removed_apis = stored_manifests::removed_apis(from, to);
-        self.describe_workloads(v1::DescribeWorkloads { manifests: from != to, removed_apis }).await
+    /// Like [`Self::workloads`], but also reads what [`Self::outlook`] needs for a path between these
+    /// versions.
+    pub async fn workloads_for(
+        &self,
+        (from, to): (KubernetesVersion, KubernetesVersion),
+        conduct: &Conduct,
+    ) -> Result<Workloads, String> {
+        let wanted = v1::DescribeWorkloads {
+            manifests: from != to,
+            removed_apis: stored_manifests::removed_apis(from, to),
+            gone_apis: stored_manifests::gone_apis(from),
+            checked: conduct.health_checks.iter().take(MOST_CHECKS).map(HealthCheck::query).collect(),
+        };
+        self.describe_workloads(wanted).await
     }
 
     async fn describe_workloads(&self, wanted: v1::DescribeWorkloads) -> Result<Workloads, String> {
@@ -59,24 +83,37 @@ impl Keeper {
         Err(why)
     }
 
-    /// Predicts how the rollout of an upgrade path will go. `workloads` is the result of
-    /// [`Keeper::workloads`]. Also returns the refusals of the gates that need the workloads.
-    pub fn forecast(
+    /// Predicts how the rollout of a path will go. `workloads` is the result of [`Keeper::workloads_for`].
+    pub fn outlook(
         &self,
         path: &Path,
         conduct: &Conduct,
-        workloads: Result<Workloads, String>,
-    ) -> (v1::Forecast, Vec<Refusal>) {
-        let policy = &path.first.policy;
+        workloads: &Result<Workloads, String>,
+        table: &Table,
+    ) -> Outlook {
+        let (policy, versions) = (&path.first.policy, path.versions());
+        let unreadable = workloads.iter().filter_map(|workloads| first_unreadable(&workloads.unreportable));
+        let mut refusals: Vec<Refusal> = unreadable.map(|why| Refusal::of(&HEALTH_CHECKS, why)).collect();
         let manifests = workloads.iter().filter_map(|workloads| workloads.manifests.as_ref());
-        let mut refusals: Vec<Refusal> =
-            manifests.flat_map(|facts| stored_manifests::refusals(facts, path.versions(), policy)).collect();
-        let met = workloads.map(|workloads| forecast(path, &workloads));
+        refusals.extend(manifests.flat_map(|facts| stored_manifests::refusals(facts, versions, policy)));
+        let compatibility = (versions.0 < versions.1).then(|| match workloads {
+            Ok(Workloads { installed: Some(installed), manifests: Some(manifests), .. }) => {
+                Compatibility::of(table, installed, manifests, versions)
+            }
+            Ok(_) => Compatibility::unknown(
+                versions,
+                "the agents are too old. Hint: Run `liftlock upgrade-agents`",
+            ),
+            Err(why) => Compatibility::unknown(versions, why),
+        });
+        refusals.extend(compatibility.iter().flat_map(|found| add_ons::refusals(found, policy)));
+        let met = workloads.as_ref().map(|workloads| forecast(path, workloads)).map_err(String::clone);
         refusals.extend(met.iter().flat_map(|met| met.refusals(policy)));
         let windows = self.fit_into_windows(path, conduct).unwrap_or_default();
         let durations = durations(path, self.lock().saved.rollouts.values());
         let graceful_api_servers = self.lock().graceful_api_servers(path);
-        (v1::Forecast { windows, graceful_api_servers, ..messages::forecast(met, durations) }, refusals)
+        let forecast = v1::Forecast { windows, graceful_api_servers, ..messages::forecast(met, durations) };
+        Outlook { forecast, compatibility: compatibility.map(Into::into), refusals }
     }
 
     async fn workloads_by(&self, node: &NodeName, wanted: v1::DescribeWorkloads) -> Result<Workloads> {
@@ -136,7 +173,15 @@ pub fn workloads(description: v1::WorkloadDescription) -> Workloads {
     let nodes: BTreeMap<NodeName, Room> =
         rooms.filter_map(|(name, node)| Some((name?, room(node)))).collect();
     let budgets = description.budgets.into_iter().map(budget).collect();
-    Workloads { nodes, budgets, pods, manifests: description.manifests, ..Workloads::default() }
+    Workloads {
+        nodes,
+        budgets,
+        pods,
+        manifests: description.manifests,
+        installed: description.installed.map(Into::into),
+        unreportable: description.unreportable,
+        ..Workloads::default()
+    }
 }
 
 fn room(node: v1::NodeRoom) -> Room {

@@ -51,8 +51,9 @@ pub(super) struct TaintState {
     /// Agents that may still be carrying out an earlier order to update the taint. An agent enters
     /// this set when it connects or gets such an order. It leaves the set when it answers.
     unsettled: BTreeSet<NodeName>,
-    /// The agent whose last update of the taint failed, and why.
-    trouble: Option<(NodeName, String)>,
+    /// The agent whose last update of the taint failed, and why. The reason is `None` if a control plane
+    /// held a lease, because its API server may have been restarting.
+    trouble: Option<(NodeName, Option<String>)>,
     pause_ms: u32,
 }
 
@@ -167,6 +168,7 @@ impl State {
         // An old agent sets only the taints. So the newer agents must get the order too.
         let mut newer = self.connected_control_planes();
         newer.retain(|other| self.has_sparing_agent(other) && !self.has_sparing_agent(node));
+        let is_expected = self.facts.control_planes().any(|(name, _)| self.lease_of(name).is_some());
         let Some(marks) = &mut self.marks else { return };
         let Some(order) = marks.pending.take_if(|order| order.id == answer.id && order.node == *node) else {
             return;
@@ -196,19 +198,19 @@ impl State {
             // The failed update may have changed the taint on some nodes, so it is no longer known
             // which nodes have it.
             marks.confirmed = None;
-            marks.trouble = Some((node.clone(), failure));
+            marks.trouble = Some((node.clone(), Some(failure).filter(|_| !is_expected)));
             marks.pause_ms = marks.pause_ms.saturating_mul(2).clamp(FIRST_PAUSE_MS, LONGEST_PAUSE_MS);
         }
     }
 
     /// Returns a message for operators about a problem with Liftlock's taint. This taint marks the
     /// nodes that are not upgraded yet. There are two possible problems:
-    /// - The last update of the taint has failed.
+    /// - The last update of the taint has failed, although no control plane held a lease.
     /// - The rollout has ended and nodes may still have the taint, but no control plane is
     ///   connected to remove it.
     pub(super) fn taint_warning(&self, now_ms: u64) -> Option<String> {
         let marks = self.marks.as_ref()?;
-        if let Some((node, failure)) = &marks.trouble {
+        if let Some((node, Some(failure))) = &marks.trouble {
             return Some(format!(
                 "the agent on {node} could not update the taint {}, which marks the nodes that are not \
                  upgraded yet. Cause: {failure}. Note: Liftlock will try again",

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use liftlock_core::approval::Proposal;
+use liftlock_core::plan::consent;
 use liftlock_proto::plan::{Plan, Policy, Purpose};
 use liftlock_proto::v1::{self, ApplyRequest, MakePlanRequest};
 use liftlock_view::format::Format;
@@ -36,9 +37,9 @@ pub struct ApplyArgs {
 pub(super) struct StartArgs {
     #[command(flatten)]
     pub(super) confirm: ConfirmArgs,
-    /// Also list the commands of each step.
-    #[arg(long)]
-    commands: bool,
+    /// Also list each drain, the sources about add-ons, and the commands of each step.
+    #[arg(long, visible_alias = "commands")]
+    details: bool,
     /// Return as soon as the rollout has started. Use `liftlock status --watch` to follow the
     /// rollout.
     #[arg(long, conflicts_with = "dry_run")]
@@ -65,6 +66,8 @@ pub(super) struct Planned {
     pub(super) signer_keys: Vec<String>,
     /// Whether agents require more signatures than one command can give.
     pub(super) needs_other_signers: bool,
+    /// The options with which a refused request would get a plan; `None` if there are no such options.
+    pub(super) consent: Option<Vec<String>>,
 }
 
 impl Planned {
@@ -79,6 +82,9 @@ impl Planned {
         let (plan, onward, conduct) = (answer.plan.clone(), answer.onward.clone(), asked.conduct.clone());
         let (terms, signer_keys) = (answer.terms.take(), std::mem::take(&mut answer.signer_keys));
         let needs_other_signers = answer.signatures_required > 1;
+        let own = Policy::try_from(asked.policy.clone().unwrap_or_default())?;
+        let wider = answer.consent.as_mut().and_then(|consent| consent.policy.take()).map(Policy::try_from);
+        let consent = wider.transpose()?.map(|wider| consent::options(&own, &wider));
         let view = PlanAnswerView::new(answer, conduct.clone())?;
         Ok(Self {
             order: ApplyRequest { plan, onward, conduct, document },
@@ -87,6 +93,7 @@ impl Planned {
             terms,
             signer_keys,
             needs_other_signers,
+            consent,
         })
     }
 
@@ -120,12 +127,14 @@ pub(crate) async fn run(context: &CliContext, args: ApplyArgs) -> Result<Exit, C
     let to_version = request.to_version.clone();
     let mut planned = Planned::ask(&mut client, request, document).await?;
     // A document must say what runs, so its options are never changed.
-    if !args.wanted.is_document() {
+    if args.wanted.is_document() {
+        planned.consent = None;
+    } else {
         planned = args.start.settle_halts(context, &mut client, planned).await?;
     }
     let answer = &planned.view;
     let Some(view) = &answer.plan else {
-        return plan::refuse(context, &upgrade_refused(&to_version), answer, args.start.output);
+        return args.start.refuse(context, &upgrade_refused(&to_version), planned);
     };
     let (nodes, stops) = (counted(view.nodes.len(), "node"), stops(answer.onward.len()));
     let question = format!("Upgrade {nodes} to {to_version}{stops}? [y/N] ");
@@ -140,6 +149,17 @@ fn stops(onward: usize) -> String {
 }
 
 impl StartArgs {
+    /// Says that `what` is refused, and why.
+    pub(super) fn refuse(
+        &self,
+        context: &CliContext,
+        what: &str,
+        mut planned: Planned,
+    ) -> Result<Exit, CliError> {
+        planned.view.with_details = self.details;
+        plan::refuse(context, what, &planned, self.output)
+    }
+
     /// If the plan is refused only because a drain would halt the rollout, asks on the terminal what
     /// to do, and plans again.
     pub(super) async fn settle_halts(
@@ -152,8 +172,10 @@ impl StartArgs {
             return Ok(planned);
         }
         while let Some(remedy) = Remedy::for_refusal(&planned.view) {
+            let PlanAnswerView { refusals, forecast, .. } = &planned.view;
             output::note(
-                reasons("the rollout would halt", &planned.view.refusals, context.error_paint).trim_end(),
+                reasons("the rollout would halt", refusals, forecast.as_ref(), context.error_paint)
+                    .trim_end(),
             );
             confirm(remedy.question().to_owned()).await?;
             remedy.add_to(planned.asked.policy.get_or_insert_default());
@@ -210,7 +232,7 @@ impl StartArgs {
             self.digests.refuse_unsigned()?;
         }
         let Planned { order, view, .. } = planned;
-        let answer = PlanAnswerView { with_commands: self.commands, ..view };
+        let answer = PlanAnswerView { with_details: self.details, ..view };
         if self.confirm.dry_run {
             return plan::show(context, &answer, self.output);
         }

@@ -120,7 +120,7 @@ pub(crate) async fn run(context: &CliContext, args: ApproveArgs) -> Result<Exit,
     let view = PlanAnswerView {
         plan: plans.next(),
         onward: plans.collect(),
-        with_commands: args.commands,
+        with_details: args.commands,
         ..PlanAnswerView::default()
     };
     output::note(&format!(

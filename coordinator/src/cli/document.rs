@@ -75,5 +75,6 @@ pub fn request(document: UpgradePlan) -> v1::MakePlanRequest {
         to_version: to_version.to_string(),
         policy: Some(policy.into()),
         conduct: (!conduct.is_default()).then(|| conduct.into()),
+        add_ons: Vec::new(),
     }
 }

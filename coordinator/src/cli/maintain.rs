@@ -8,12 +8,12 @@ use liftlock_proto::plan::{PlanKind, Policy};
 use liftlock_proto::v1::MakePlanRequest;
 use liftlock_view::counted;
 
+use crate::cli::CliContext;
 use crate::cli::apply::{Planned, StartArgs};
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::general_options::SystemArgs;
 use crate::cli::in_place_options::InPlaceArgs;
-use crate::cli::{CliContext, plan};
 
 /// Options of `maintain`.
 #[derive(Debug, Args)]
@@ -45,11 +45,16 @@ pub(crate) async fn run(context: &CliContext, args: MaintainArgs) -> Result<Exit
         return Err(CliError::Usage(why.to_owned()));
     }
     let mut client = context.connect_options.connect().await?;
-    let request = MakePlanRequest { to_version: String::new(), policy: Some(policy.into()), conduct };
+    let request = MakePlanRequest {
+        to_version: String::new(),
+        policy: Some(policy.into()),
+        conduct,
+        ..Default::default()
+    };
     let planned = Planned::ask(&mut client, request, String::new()).await?;
     let planned = start.settle_halts(context, &mut client, planned).await?;
     let Some(view) = &planned.view.plan else {
-        return plan::refuse(context, "the maintenance is refused", &planned.view, start.output);
+        return start.refuse(context, "the nodes cannot be maintained", planned);
     };
     let question = format!("Maintain {}? [y/N] ", counted(view.nodes.len(), "node"));
     Box::pin(start.start(context, client, planned, question)).await

@@ -36,6 +36,7 @@ pub mod logs;
 mod maintain;
 pub mod man;
 mod masking;
+mod next_command;
 mod node_list;
 pub mod nodes;
 pub mod notify;

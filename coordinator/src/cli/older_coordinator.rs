@@ -14,6 +14,14 @@ pub(super) async fn make_plan(
     if !answer.knows_sparing && needs_sparing(asked.policy.as_ref(), asked.conduct.as_ref()) {
         return Err(too_old());
     }
+    // An upgrade that only finishes the workers has no verdict on add-ons.
+    let changes_version =
+        answer.plan.iter().chain(&answer.onward).any(|plan| plan.from_version != plan.to_version);
+    if changes_version && !asked.add_ons.is_empty() && answer.compatibility.is_none() {
+        let why =
+            "the coordinator is too old for --add-ons. Hint: Upgrade the package liftlock on its machine";
+        return Err(CliError::Refused(why.to_owned()));
+    }
     Ok(answer)
 }
 

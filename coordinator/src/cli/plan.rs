@@ -3,7 +3,7 @@
 use clap::Args;
 use liftlock_view::format::Format;
 use liftlock_view::plan::PlanAnswerView;
-use liftlock_view::refusal::{reasons, upgrade_refused};
+use liftlock_view::refusal::{self, upgrade_refused};
 
 use crate::cli::apply::Planned;
 use crate::cli::approve::{DigestArgs, SignArgs};
@@ -11,7 +11,7 @@ use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::{self, OutputArgs};
 use crate::cli::upgrade_options::UpgradeSpecArgs;
-use crate::cli::{CliContext, rehearse};
+use crate::cli::{CliContext, next_command, rehearse};
 
 /// Options of `plan`.
 #[derive(Debug, Args)]
@@ -19,9 +19,9 @@ use crate::cli::{CliContext, rehearse};
 pub struct PlanArgs {
     #[command(flatten)]
     wanted: UpgradeSpecArgs,
-    /// Also list the commands of each step.
-    #[arg(long)]
-    commands: bool,
+    /// Also list each drain, the sources about add-ons, and the commands of each step.
+    #[arg(long, visible_alias = "commands")]
+    details: bool,
     /// Download the target's packages and images, and try its programs in a sandbox on each node.
     /// `liftlock apply` always does this before its first change. With signed plans, add --sign:
     /// that signature allows only the rehearsal.
@@ -49,11 +49,13 @@ pub(crate) async fn run(context: &CliContext, args: PlanArgs) -> Result<Exit, Cl
     if args.rehearse {
         rehearse::run(&client, &mut planned, rehearse::On::AllNodes, signer.as_ref(), &args.digests).await?;
     }
-    let view = PlanAnswerView { with_commands: args.commands, ..planned.view };
-    if view.plan.is_none() {
-        return refuse(context, &upgrade_refused(&to_version), &view, args.output);
+    planned.view.with_details = args.details;
+    if planned.view.plan.is_none() {
+        // Options cannot be combined with a document.
+        planned.consent.take_if(|_| args.wanted.is_document());
+        return refuse(context, &upgrade_refused(&to_version), &planned, args.output);
     }
-    show(context, &view, args.output)?;
+    show(context, &planned.view, args.output)?;
     if needs_signatures {
         output::note(&match signer {
             Some(signer) => {
@@ -68,18 +70,18 @@ pub(crate) async fn run(context: &CliContext, args: PlanArgs) -> Result<Exit, Cl
 /// Shows a plan, but does not apply it.
 pub(crate) fn show(context: &CliContext, view: &PlanAnswerView, args: OutputArgs) -> Result<Exit, CliError> {
     context.show(view, args)?;
-    if args.output == Format::Table && !view.with_commands {
-        output::note("`--commands` also lists the commands of each step.");
+    if args.output == Format::Table && !view.with_details {
+        output::note("`--details` also lists each drain and the commands of each step.");
     }
     Ok(Exit::Done)
 }
 
 /// Prints a refusal and its reasons to standard error. With `-o json` or `-o yaml`, also prints
-/// `view` to standard output.
-pub(crate) fn refuse(
+/// the answer to standard output.
+pub(super) fn refuse(
     context: &CliContext,
     what: &str,
-    view: &PlanAnswerView,
+    Planned { view, consent, .. }: &Planned,
     args: OutputArgs,
 ) -> Result<Exit, CliError> {
     if args.output != Format::Table {
@@ -87,6 +89,7 @@ pub(crate) fn refuse(
     } else if !view.rehearsal.is_empty() {
         output::note(liftlock_view::rehearsal::table(&view.rehearsal, context.error_paint).trim_start());
     }
-    output::note(reasons(what, &view.refusals, context.error_paint).trim_end());
+    let command = consent.as_ref().map(|options| next_command::again(&next_command::words(), options));
+    output::note(refusal::answer(what, view, command.as_deref(), context.error_paint).trim_end());
     Ok(Exit::Refused)
 }

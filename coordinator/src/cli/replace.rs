@@ -10,11 +10,11 @@ use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{PlanKind, Policy, Replacement};
 use liftlock_proto::v1::MakePlanRequest;
 
+use crate::cli::CliContext;
 use crate::cli::apply::{Planned, StartArgs};
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::general_options::SharedArgs;
-use crate::cli::{CliContext, plan};
 
 /// Options of `replace`.
 #[derive(Debug, Args)]
@@ -47,7 +47,7 @@ impl ReplaceArgs {
             kind: PlanKind::Replacement(Replacement { old: self.old.clone(), with: self.with.clone() }),
             ..self.shared.set_in(Policy::default())
         };
-        MakePlanRequest { to_version: String::new(), policy: Some(policy.into()), conduct: None }
+        MakePlanRequest { to_version: String::new(), policy: Some(policy.into()), ..Default::default() }
     }
 }
 
@@ -57,7 +57,7 @@ pub(crate) async fn run(context: &CliContext, args: ReplaceArgs) -> Result<Exit,
     let planned = args.start.settle_halts(context, &mut client, planned).await?;
     if planned.view.plan.is_none() {
         let what = format!("{} cannot replace {}", args.with, args.old);
-        return plan::refuse(context, &what, &planned.view, args.start.output);
+        return args.start.refuse(context, &what, planned);
     }
     let question = format!("Add {} to the cluster and remove {}? [y/N] ", args.with, args.old);
     Box::pin(args.start.start(context, client, planned, question)).await

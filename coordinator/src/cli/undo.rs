@@ -5,13 +5,13 @@ use liftlock_proto::plan::Policy;
 use liftlock_proto::v1::{self, GetRequest, MakePlanRequest, UndoOffer};
 use tonic::Code;
 
+use crate::cli::CliContext;
 use crate::cli::apply::{Planned, StartArgs};
 use crate::cli::connect::Client;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::in_place_options::InPlaceArgs;
 use crate::cli::orders::{self, OldUndoArgs};
-use crate::cli::{CliContext, plan};
 
 /// Options of `undo`.
 #[derive(Debug, Args)]
@@ -45,13 +45,18 @@ pub(crate) async fn run(context: &CliContext, mut args: UndoArgs) -> Result<Exit
         undoes: Some(from_version.clone()),
         ..policy.changing_systems_like(&Policy::default()).into()
     };
-    let request = MakePlanRequest { to_version: to_version.clone(), policy: Some(policy), conduct };
+    let request = MakePlanRequest {
+        to_version: to_version.clone(),
+        policy: Some(policy),
+        conduct,
+        ..Default::default()
+    };
     let planned = Planned::ask(&mut client, request, String::new()).await?;
     let mut planned = args.start.settle_halts(context, &mut client, planned).await?;
     args.start.rehearse_on_data(context, &client, &mut planned).await?;
     if planned.view.plan.is_none() {
         let what = format!("the cluster cannot go back to {to_version}");
-        return plan::refuse(context, &what, &planned.view, args.start.output);
+        return args.start.refuse(context, &what, planned);
     }
     let question = format!("Take the cluster from {from_version} back to {to_version}? [y/N] ");
     Box::pin(args.start.start(context, client, planned, question)).await

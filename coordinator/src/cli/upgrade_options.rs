@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::{Args, Command, Id};
+use liftlock_core::plan::compatibility::Table;
 use liftlock_document::UpgradePlan;
 use liftlock_proto::blocked::{NodePolicy, OnBlocked};
 use liftlock_proto::control_planes::ControlPlanes;
@@ -27,6 +28,9 @@ use crate::cli::{document, output};
 pub struct UpgradeSpecArgs {
     #[command(flatten)]
     target: TargetArgs,
+    /// A file with more add-ons, or with newer facts about them.
+    #[arg(long, value_name = "FILE")]
+    add_ons: Option<PathBuf>,
     #[command(flatten)]
     policy: PolicyArgs,
 }
@@ -174,7 +178,8 @@ impl UpgradeSpecArgs {
 
     /// Reads the options, or the document.
     pub(super) fn read(&self) -> Result<Wanted, CliError> {
-        match (&self.target.file, self.target.version) {
+        let (add_ons, table) = self.add_ons()?;
+        let (target, request, document) = match (&self.target.file, self.target.version) {
             (Some(path), _) => {
                 let read = document::read(path)?;
                 if read.follow().is_some() {
@@ -182,15 +187,26 @@ impl UpgradeSpecArgs {
                 }
                 let name = read.name().map(ToString::to_string).unwrap_or_default();
                 let target = Target::Release(read.clone().wanted().0);
-                Ok(Wanted { target, request: document::request(read), document: name })
+                (target, document::request(read), name)
             }
             (None, Some(target)) => {
                 let any = UpgradePlan::new(KubernetesVersion::new(1, 0, 0), self.policy.policy()?);
                 let request = MakePlanRequest { to_version: String::new(), ..document::request(any) };
-                Ok(Wanted { target, request, document: String::new() })
+                (target, request, String::new())
             }
-            (None, None) => Err(CliError::Usage("give a VERSION or --file FILE".to_owned())),
-        }
+            (None, None) => return Err(CliError::Usage("give a VERSION or --file FILE".to_owned())),
+        };
+        Ok(Wanted { target, request: MakePlanRequest { add_ons, ..request }, table, document })
+    }
+
+    /// The content of the file of add-ons, and Liftlock's table with that file's entries.
+    fn add_ons(&self) -> Result<(Vec<u8>, Table), CliError> {
+        let Some(file) = &self.add_ons else { return Ok((Vec::new(), Table::built_in())) };
+        let content = document::content(file, Table::LARGEST_FILE as u64, "a file of add-ons")?;
+        let table = Table::built_in().with(&content).map_err(|why| {
+            CliError::Usage(format!("{} is not a valid file of add-ons. Cause: {why}", document::name(file)))
+        })?;
+        Ok((content, table))
     }
 }
 
@@ -199,6 +215,8 @@ pub(super) struct Wanted {
     pub(super) target: Target,
     /// The request for a plan. It may still lack its version.
     pub(super) request: MakePlanRequest,
+    /// The facts about add-ons, including the operator's.
+    pub(super) table: Table,
     /// The document's name; empty if there is no document, or if it has no name.
     document: String,
 }

@@ -47,9 +47,10 @@ pub fn changes(before: Option<&RolloutView>, now: &RolloutView) -> Vec<Change> {
     if before.is_none() {
         let RolloutView { plan, from_version, to_version, nodes, .. } = now;
         let (count, stop) = (counted(nodes.len(), "node"), now.stop_of_several());
-        let way = match &now.etcd {
-            Some(etcd) => format!("etcd upgrade to {etcd} on Kubernetes {to_version}"),
-            None => format!("{from_version} → {to_version}"),
+        let way = match (&now.etcd, &now.maintenance) {
+            (Some(etcd), _) => format!("etcd upgrade to {etcd} on Kubernetes {to_version}"),
+            (None, Some(_)) => format!("maintenance on Kubernetes {to_version}"),
+            (None, None) => format!("{from_version} → {to_version}"),
         };
         let text = format!("rollout {plan}: {way}{stop}, {count}");
         changes.push(Change::plain(text).with_time(now.started_at));

@@ -10,7 +10,7 @@ use liftlock_proto::v1;
 use serde::Serialize;
 
 use super::graceful::GracefulView;
-use super::{counted, non_empty, value_name};
+use super::{counted, non_empty, once, value_name};
 use crate::paint::{Paint, Tone};
 use crate::time::{format_duration, seconds};
 
@@ -189,22 +189,37 @@ impl ForecastView {
     /// Formats the forecast as human-readable text: a line with the result, and a list of the
     /// findings.
     pub fn table(&self, paint: Paint) -> String {
-        let halts = self.findings.iter().any(FindingView::halts);
-        let (tone, verdict) = match &self.unknown {
-            Some(why) => (Tone::Notice, format!("the effect of the drains is unknown. Cause: {why}")),
-            None if halts => (Tone::Bad, "the rollout will halt at a drain".to_owned()),
-            None if self.findings.is_empty() => (
-                Tone::Strong,
-                "every drain succeeds, no workload goes down, and evicted pods fit elsewhere".to_owned(),
-            ),
-            None => (Tone::Notice, self.summary_without_halt()),
-        };
-        // Only a label may follow a cause.
-        let label = if self.unknown.is_some() { "Note: " } else { "" };
-        let mut text = format!("{} {verdict}. {label}{}.\n", paint.paint(tone, "Forecast:"), self.how_long());
-        if let Some(windows) = &self.windows {
-            let _ = writeln!(text, "  Maintenance windows: {windows}");
+        self.with_findings(&self.each_finding(paint), paint)
+    }
+
+    /// Like [`Self::table`], but findings with the same remedy are one message.
+    pub(crate) fn short_table(&self, paint: Paint) -> String {
+        let harms = once::merged(self.findings.iter().filter(|finding| !finding.halts()));
+        let lines = self.halts().into_iter().chain(harms).map(|line| ["  ", &line, "\n"].concat());
+        self.with_findings(&lines.collect::<String>(), paint)
+    }
+
+    /// The findings that halt the rollout, with one message for each remedy.
+    pub(crate) fn halts(&self) -> Vec<String> {
+        once::merged(self.findings.iter().filter(|finding| finding.halts()))
+    }
+
+    /// What happens to workloads if no drain halts, with one message for each remedy.
+    pub(crate) fn effects(&self) -> Vec<String> {
+        let mut lines = once::merged(self.findings.iter().filter(|finding| !finding.halts()));
+        if self.left_out > 0 {
+            lines.push(format!("The list omits {}", counted(self.left_out, "more finding")));
         }
+        if let Some(why) = &self.unknown {
+            lines.push(format!("the effect of the drains is unknown. Cause: {why}"));
+        } else if self.findings.is_empty() {
+            lines.push("no workload goes down, and evicted pods fit elsewhere".to_owned());
+        }
+        lines
+    }
+
+    fn each_finding(&self, paint: Paint) -> String {
+        let mut text = String::new();
         for (kind, most) in [
             (BLOCKED, LONGEST_LIST),
             (REFUSED, LONGEST_LIST),
@@ -221,6 +236,27 @@ impl ForecastView {
                 let _ = writeln!(text, "  {kind:<9} ({more} more of this kind; `-o json` lists all)");
             }
         }
+        text
+    }
+
+    fn with_findings(&self, findings: &str, paint: Paint) -> String {
+        let halts = self.findings.iter().any(FindingView::halts);
+        let (tone, verdict) = match &self.unknown {
+            Some(why) => (Tone::Notice, format!("the effect of the drains is unknown. Cause: {why}")),
+            None if halts => (Tone::Bad, "the rollout will halt at a drain".to_owned()),
+            None if self.findings.is_empty() => (
+                Tone::Strong,
+                "every drain succeeds, no workload goes down, and evicted pods fit elsewhere".to_owned(),
+            ),
+            None => (Tone::Notice, self.summary_without_halt()),
+        };
+        // Only a label may follow a cause.
+        let label = if self.unknown.is_some() { "Note: " } else { "" };
+        let mut text = format!("{} {verdict}. {label}{}.\n", paint.paint(tone, "Forecast:"), self.how_long());
+        if let Some(windows) = &self.windows {
+            let _ = writeln!(text, "  Maintenance windows: {windows}");
+        }
+        text += findings;
         if self.left_out > 0 {
             let _ = writeln!(
                 text,

@@ -26,13 +26,15 @@ use liftlock_proto::workers::Place;
 use serde::Serialize;
 
 use crate::addons::AddonsView;
+use crate::compatibility::CompatibilityView;
 use crate::edits::{self, EditView};
 use crate::forecast::ForecastView;
 use crate::paint::{Paint, Tone};
 use crate::policy::{self, PolicyView};
 use crate::pools::{PoolView, write_pools};
+use crate::refusal::ConsentView;
 use crate::rehearsal::{self, RehearsalView};
-use crate::{View, counted, graceful};
+use crate::{View, counted, graceful, once};
 
 /// The coordinator's answer to a request for a plan. It has either one plan per stop, or the
 /// reasons why the upgrade is refused.
@@ -48,6 +50,12 @@ pub struct PlanAnswerView {
     /// How the drains will probably affect workloads; null if a gate other than `drain-will-halt`
     /// refuses the plan.
     pub forecast: Option<ForecastView>,
+    /// Whether the cluster's add-ons and settings fit the target; omitted unless this is an upgrade.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub compatibility: Option<CompatibilityView>,
+    /// What follows if the operator accepts the refusals.
+    #[serde(skip)]
+    pub consent: ConsentView,
     /// The changes that applying the add-ons would make. There is one entry for each stop that has
     /// add-ons.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -69,9 +77,9 @@ pub struct PlanAnswerView {
     pub rehearsal: Vec<RehearsalView>,
     /// The reasons why the upgrade is refused; empty if there is a plan.
     pub refusals: Vec<RefusalView>,
-    /// Whether the table also lists the commands of each step.
+    /// Whether the table also lists each drain, the sources about add-ons, and the commands of each step.
     #[serde(skip)]
-    pub with_commands: bool,
+    pub with_details: bool,
 }
 
 /// A reason why the upgrade is refused.
@@ -267,16 +275,21 @@ impl View for PlanAnswerView {
         for note in self.plans().filter_map(|plan| plan.unknown_minor.as_ref()) {
             let _ = writeln!(text, "{note}.");
         }
-        if let Some(forecast) = &self.forecast {
-            let _ = write!(text, "\n{}", forecast.table(paint));
-            text.push_str(&graceful::table(&forecast.graceful_api_servers, paint));
+        if let Some(found) = &self.compatibility {
+            text += &(found.way() + &once::section(Tone::Notice, "Warnings", &found.warnings, paint));
         }
+        if let Some(forecast) = &self.forecast {
+            let table = if self.with_details { forecast.table(paint) } else { forecast.short_table(paint) };
+            let _ = write!(text, "\n{table}");
+        }
+        text.extend(self.compatibility.as_ref().map(|found| found.table(self.with_details, paint)));
+        text.extend(self.forecast.as_ref().map(|all| graceful::table(&all.graceful_api_servers, paint)));
         text.push_str(&edits::table(&self.edits, &self.joins(), paint));
         for addons in &self.addons {
             let _ = write!(text, "\n{}", addons.table(paint));
         }
         text.push_str(&rehearsal::table(&self.rehearsal, paint));
-        if self.with_commands {
+        if self.with_details {
             text.push_str(&self.commands(paint));
         }
         text
@@ -289,15 +302,23 @@ impl PlanAnswerView {
     pub fn new(answer: v1::MakePlanResponse, conduct: Option<v1::Conduct>) -> Result<Self, MessageError> {
         let conduct = Conduct::try_from(conduct.unwrap_or_default())?;
         let refusals: Vec<RefusalView> = answer.refusals.into_iter().map(Into::into).collect();
-        let forecast = answer.forecast.map(Into::into);
+        let (forecast, compatibility) =
+            (answer.forecast.map(Into::into), answer.compatibility.map(Into::into));
+        let consent = answer.consent.unwrap_or_default();
+        let consent = ConsentView {
+            refusals: consent.refusals.into_iter().map(Into::into).collect(),
+            forecast: consent.forecast.map(Into::into),
+        };
         let Some(plan) = answer.plan.filter(|_| refusals.is_empty()) else {
-            return Ok(Self { conduct, forecast, refusals, ..Self::default() });
+            return Ok(Self { conduct, forecast, compatibility, consent, refusals, ..Self::default() });
         };
         let view = |plan| Plan::try_from(plan).map(PlanView::from);
         Ok(Self {
             plan: Some(view(plan)?),
             onward: answer.onward.into_iter().map(view).collect::<Result<_, _>>()?,
             forecast,
+            compatibility,
+            consent,
             addons: answer.addons.into_iter().map(Into::into).collect(),
             edits: answer.edits.into_iter().map(Into::into).collect(),
             raised_by_hand: answer.raised_by_hand,
@@ -306,7 +327,7 @@ impl PlanAnswerView {
             conduct,
             rehearsal: Vec::new(),
             refusals,
-            with_commands: false,
+            with_details: false,
         })
     }
 
@@ -445,7 +466,7 @@ impl PlanView {
             position += nodes.len();
         }
         if self.is_large() {
-            text.push_str("`--commands` names every node.\n");
+            text.push_str("`--details` names every node.\n");
         }
         let _ = writeln!(text, "{}", self.rollback_limit_text(paint));
         text

@@ -763,6 +763,11 @@ impl RolloutView {
             let _ =
                 writeln!(text, "`liftlock undo` can return to {to} until {}", format_timestamp(Some(until)));
         }
+        if self.phase == RolloutPhase::Raised && self.from_version < self.to_version {
+            text.push_str(
+                "Copies of admin.conf, such as ~/.kube/config, keep their old expiry: copy it again\n",
+            );
+        }
         if !self.onward.is_empty() {
             let _ = writeln!(text, "Next stops: {}", self.next_stops().join(" → "));
         }

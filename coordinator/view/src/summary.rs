@@ -228,7 +228,7 @@ mod tests {
         let refusal =
             |rule: &str| RefusalView { rule: rule.to_owned(), message: "no".to_owned(), acceptable: false };
         let all: Vec<_> = std::iter::repeat_n("disk", 5000).chain(["etcd"]).map(refusal).collect();
-        let text = reasons("it", &all, Paint::OFF);
+        let text = reasons("it", &all, None, Paint::OFF);
         assert!(text.contains("etcd: no") && text.contains("disk: 4990 more") && text.len() < 500, "{text}");
     }
 }

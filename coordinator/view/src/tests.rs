@@ -325,7 +325,7 @@ fn refused_plan_says_which_closed_gates_the_operator_can_accept() {
         },
     ];
     let against: Vec<RefusalView> = against.into_iter().map(Into::into).collect();
-    assert_snapshot!(reasons(&upgrade_refused("v1.21.1"), &against, Paint::OFF));
+    assert_snapshot!(reasons(&upgrade_refused("v1.21.1"), &against, None, Paint::OFF));
     let answer = PlanAnswerView { refusals: against, ..PlanAnswerView::default() };
     assert_snapshot!(render(&answer, Format::Yaml, Paint::OFF).unwrap());
 }
@@ -346,7 +346,7 @@ fn path() -> PlanAnswerView {
 
 #[test]
 fn plan_output_for_a_multi_minor_upgrade_shows_the_summary_before_the_commands() {
-    assert_snapshot!(PlanAnswerView { with_commands: true, ..path() }.table(Paint::OFF));
+    assert_snapshot!(PlanAnswerView { with_details: true, ..path() }.table(Paint::OFF));
     assert_snapshot!(path().table(Paint::OFF));
 }
 
@@ -358,6 +358,7 @@ fn plan_shows_which_custom_node_settings_the_upgrade_keeps() {
         value: value.to_owned(),
         fate,
         instead: instead.to_owned(),
+        kept_from_minor: None,
     };
     let (kubelet, manifest) =
         ("/var/lib/kubelet/config.yaml", "/etc/kubernetes/manifests/kube-controller-manager.yaml");

@@ -65,7 +65,7 @@ impl Operator {
     /// Makes a plan for an upgrade and applies it.
     pub async fn apply(&mut self, to_version: &str, policy: Policy) -> Result<Rollout> {
         let request =
-            MakePlanRequest { to_version: to_version.to_owned(), policy: Some(policy), conduct: None };
+            MakePlanRequest { to_version: to_version.to_owned(), policy: Some(policy), ..Default::default() };
         let answer = self.client.make_plan(request).await?.into_inner();
         if answer.plan.is_none() || !answer.refusals.is_empty() {
             bail!("no plan: {:#?}", answer.refusals);

@@ -74,7 +74,7 @@ fn proposal(answer: v1::GetProposalResponse) -> Option<String> {
     proposal.root();
     let flaw = proposal.flaw();
     let onward = proposal.plans.into_iter().map(PlanView::from).collect();
-    let text = text(&PlanAnswerView { onward, with_commands: true, ..PlanAnswerView::default() });
+    let text = text(&PlanAnswerView { onward, with_details: true, ..PlanAnswerView::default() });
     flaw.is_none().then_some(text)
 }
 

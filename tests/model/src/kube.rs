@@ -338,6 +338,10 @@ impl Kube for NodeTwin {
         self.ask("cannot read which APIs are in use", |_| Some(Vec::new()))
     }
 
+    async fn starting_kube_proxies(&self) -> HostResult<Vec<String>> {
+        self.ask("cannot list the pods of kube-proxy", |_| Some(Vec::new()))
+    }
+
     async fn unready_system_workloads(&self) -> HostResult<Vec<(String, Replicas)>> {
         self.ask("cannot list the workloads of kube-system", |_| Some(Vec::new()))
     }

@@ -85,7 +85,9 @@ pub(super) async fn hold(narrator: &Narrator, releases: Releases, delays: Delays
     };
     let liftlock = camino::absolute_utf8(&binaries.liftlock)?;
     let programs = liftlock.parent().context("the path of the program liftlock has no folder")?;
-    let environment = environment(programs.as_str(), fleet.operator_identity().as_str(), &fleet.url());
+    let kubeconfig = fleet.cluster.machine("cp1")?.tree.at("/etc/kubernetes/admin.conf");
+    let environment =
+        environment(programs.as_str(), fleet.operator_identity().as_str(), &fleet.url(), kubeconfig.as_str());
     let fault = Fault::file(&fleet.cluster.machine(FAILS)?.tree, &Point::KubeadmStarted)?;
     explain(narrator, releases, &environment, &quoted(fault.as_str()), metrics);
 
@@ -103,7 +105,7 @@ pub(super) async fn hold(narrator: &Narrator, releases: Releases, delays: Delays
     narrator.line("");
     ensure!(left.is_empty(), "some processes or files still exist. Stop or delete them: {}", left.join(", "));
     narrator.line("All processes are stopped and all files are removed.");
-    narrator.line("Close the other terminal, because `liftlock` is still set up for this cluster there.");
+    narrator.line("Close the other terminal, because it is still set up for this cluster there.");
     Ok(ExitCode::SUCCESS)
 }
 
@@ -114,6 +116,7 @@ async fn start(releases: Releases, delays: Delays) -> Result<(Fleet, u16)> {
         offered: releases.offered(),
         machines: 1,
         delays,
+        is_complete: true,
         ..Shape::new(3, 2)
     };
     let mut fleet = Fleet::start(&shape).await?;
@@ -140,13 +143,14 @@ fn must_be_free(port: u16) -> Result<()> {
 }
 
 /// Returns an `export` command that the user copies into a shell. The command adds `liftlock` to
-/// `PATH`. It also makes `liftlock` connect to the demo's coordinator, even if the user has
-/// configured another coordinator.
-fn environment(programs: &str, identity: &str, coordinator: &str) -> String {
+/// `PATH`. It also makes `liftlock` connect to the demo's coordinator and cluster, even if the user has
+/// configured others.
+fn environment(programs: &str, identity: &str, coordinator: &str, kubeconfig: &str) -> String {
     format!(
-        "export PATH={}:\"$PATH\" LIFTLOCK_IDENTITY={} LIFTLOCK_COORDINATOR={coordinator}",
+        "export PATH={}:\"$PATH\" LIFTLOCK_IDENTITY={} LIFTLOCK_COORDINATOR={coordinator} KUBECONFIG={}",
         quoted(programs),
-        quoted(identity)
+        quoted(identity),
+        quoted(kubeconfig)
     )
 }
 
@@ -158,20 +162,24 @@ fn explain(narrator: &Narrator, releases: Releases, environment: &str, fault: &s
     narrator.line(&format!("\n{environment}"));
     narrator.heading("Then run these commands in that terminal:");
     narrator.line(&format!(
-        "\n  liftlock nodes\n  \
+        "\n  liftlock check {to}\n  \
+         liftlock nodes\n  \
          liftlock plan {to}\n  \
          liftlock apply {to} --canary 1 --detach\n  \
          liftlock status --watch\n\n\
          After the first worker, the upgrade waits for 10 minutes. During this time, you can\n\
          undo it. Leave `status` with Ctrl-C, and run:\n\n  \
          liftlock rollback --cluster\n\n\
+         Without `--canary 1`, the upgrade runs to its end. After that, you can try:\n\n  \
+         liftlock undo\n  \
+         liftlock maintain --runtime 2.1 --system-updates --reboot if-needed --renew-certificates\n\n\
          To see the upgrade of {FAILS} fail, run this before `apply`:\n\n  \
          touch {fault}\n\n\
          To continue, remove this file and run `liftlock retry {FAILS}`.\n\n\
          All nodes are simulated and run {from}. An app has 2 pods, of which 1 must stay\n\
          ready. The machine n1 has not joined the cluster yet. To replace w2 with n1, run\n\
          `liftlock replace w2 --with n1`.\n\n\
-         These nodes cannot simulate `liftlock maintain`, or an undo that downgrades etcd.\n\n\
+         A rehearsal on these nodes always passes, and an undo cannot downgrade their etcd.\n\n\
          `liftlock page` opens the web page, and `liftlock backup -o FILE` saves the\n\
          coordinator. Its metrics are at http://127.0.0.1:{metrics}/metrics.\n\n\
          Ctrl-C in this terminal ends the cluster and removes its files."
@@ -221,8 +229,8 @@ mod tests {
     #[test]
     fn environment_variables_printed_by_the_demo_work_in_a_shell() {
         let folder = "/it's \"my\" $HOME";
-        let line = environment(folder, folder, "https://127.0.0.1:7443");
-        let print = r#"printf '%s\n' "$PATH" "$LIFTLOCK_IDENTITY" "$LIFTLOCK_COORDINATOR""#;
+        let line = environment(folder, folder, "https://127.0.0.1:7443", folder);
+        let print = r#"printf '%s\n' "$PATH" "$LIFTLOCK_IDENTITY" "$LIFTLOCK_COORDINATOR" "$KUBECONFIG""#;
         let shell = Command::new("/bin/sh")
             .args(["-c", &format!("{line}\n{print}")])
             .env("PATH", "/usr/bin:/my programs")
@@ -230,6 +238,9 @@ mod tests {
             .output()
             .unwrap();
         let read = String::from_utf8(shell.stdout).unwrap();
-        assert_eq!(read, format!("{folder}:/usr/bin:/my programs\n{folder}\nhttps://127.0.0.1:7443\n"));
+        assert_eq!(
+            read,
+            format!("{folder}:/usr/bin:/my programs\n{folder}\nhttps://127.0.0.1:7443\n{folder}\n")
+        );
     }
 }

@@ -29,6 +29,7 @@ use crate::objects::{Key, Objects, merge, text};
 use crate::packages::Repository;
 use crate::pki::Authority;
 use crate::release::Release;
+use crate::runtime_package;
 use crate::serve::{self, Running};
 use crate::systemd::Systemd;
 
@@ -51,6 +52,9 @@ pub struct Shape {
     pub machines: usize,
     /// How long operations take.
     pub delays: Delays,
+    /// Whether the nodes also have containerd's package, and a sandbox for rehearsals. Most tests need
+    /// neither, and are quicker without.
+    pub is_complete: bool,
 }
 
 impl Shape {
@@ -64,6 +68,7 @@ impl Shape {
             offered: vec![KubernetesVersion::new(1, 31, 2)],
             machines: 0,
             delays: Delays::default(),
+            is_complete: false,
         }
     }
 }
@@ -81,6 +86,27 @@ pub struct Machine {
     pub runtime: Runtime,
     _systemd: Running,
     _runtime: Running,
+}
+
+/// See [`Shape::is_complete`].
+fn complete<'a>(
+    repository: &Utf8Path,
+    machines: impl Iterator<Item = &'a Machine>,
+    objects: &Objects,
+) -> Result<()> {
+    runtime_package::offer(repository)?;
+    for Machine { tree, .. } in machines {
+        runtime_package::install(tree)?;
+        // The agent takes this program as the sign of a sandbox.
+        fs::write(tree.programs().join("setpriv"), "")?;
+        std::os::unix::fs::symlink("/usr/bin/env", tree.programs().join("env"))?;
+    }
+    for group in ["", "apps"] {
+        let labels = json!({"kube-aggregator.kubernetes.io/automanaged": "onstart"});
+        let service = json!({"metadata": {"labels": labels}, "spec": {"group": group, "version": "v1"}});
+        objects.put(&Key::new("apiservices", "", &format!("v1.{group}")), service);
+    }
+    Ok(())
 }
 
 /// A running cluster. It stops when it is dropped; the caller deletes its folder.
@@ -183,6 +209,9 @@ impl Cluster {
             objects.put(&Key::new("configmaps", "kube-system", name), map);
         }
         put_addons(&objects, release, shape.control_planes + shape.workers);
+        if shape.is_complete {
+            complete(&repository, machines.values(), &objects)?;
+        }
         let state = Arc::new(Mutex::new(State { kubelets, controllers: Controllers::default() }));
         let cluster = Self {
             _turns: Running::spawn(turns(Arc::clone(&state), objects.clone())),

@@ -33,6 +33,8 @@ pub struct Container {
 pub struct Runtime {
     node: NodeTree,
     containers: Arc<Mutex<Vec<Container>>>,
+    /// The names of the containers that were stopped over CRI, and that the kubelet has not seen to yet.
+    stopped: Arc<Mutex<Vec<String>>>,
     refused_image: Arc<Mutex<Option<String>>>,
     image_bytes: Arc<AtomicU64>,
 }
@@ -43,6 +45,7 @@ impl Runtime {
         Self {
             node,
             containers: Arc::default(),
+            stopped: Arc::default(),
             refused_image: Arc::default(),
             image_bytes: Arc::new(1.into()),
         }
@@ -56,6 +59,20 @@ impl Runtime {
     /// Sets the running containers.
     pub fn set_containers(&self, containers: Vec<Container>) {
         *self.containers.lock().unwrap_or_else(PoisonError::into_inner) = containers;
+    }
+
+    /// The names of the containers that were stopped over CRI since the last call.
+    pub(crate) fn take_stopped(&self) -> Vec<String> {
+        std::mem::take(&mut self.stopped.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn stop(&self, is_meant: impl Fn(&Container) -> bool) {
+        let (stopped, others): (Vec<_>, _) = self.containers().into_iter().partition(is_meant);
+        self.set_containers(others);
+        self.stopped
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .extend(stopped.into_iter().map(|one| one.name));
     }
 
     /// Makes a pull fail if the image's name contains the text `part`. `None` allows all pulls
@@ -103,6 +120,7 @@ macro_rules! services {
             use tonic::{Request, Response, Status};
 
             use super::{Container, IMAGES, Runtime, image_id};
+            use crate::runtime_package::running;
 
             pub(super) fn router(runtime: Runtime) -> axum::Router {
                 use cri::image_service_server::ImageServiceServer;
@@ -150,9 +168,20 @@ macro_rules! services {
                     Ok(Response::new(cri::VersionResponse {
                         version: "0.1.0".to_owned(),
                         runtime_name: "containerd".to_owned(),
-                        runtime_version: "1.6.20".to_owned(),
+                        runtime_version: running(&self.node).unwrap_or_else(|| "1.6.20".to_owned()),
                         runtime_api_version: stringify!($version).to_owned(),
                     }))
+                }
+
+                async fn status(&self, _: Request<cri::Empty>) -> Result<Response<cri::StatusResponse>, Status> {
+                    Ok(Response::new(cri::StatusResponse::default()))
+                }
+
+                async fn run_pod_sandbox(
+                    &self,
+                    _: Request<cri::RunPodSandboxRequest>,
+                ) -> Result<Response<cri::PodSandboxId>, Status> {
+                    Ok(Response::new(cri::PodSandboxId::default()))
                 }
 
                 async fn list_containers(
@@ -180,9 +209,7 @@ macro_rules! services {
                     request: Request<cri::StopContainerRequest>,
                 ) -> Result<Response<cri::StopContainerResponse>, Status> {
                     let id = request.into_inner().container_id;
-                    let mut containers = self.containers();
-                    containers.retain(|running| container(running.clone()).id != id);
-                    self.set_containers(containers);
+                    self.stop(|running| container(running.clone()).id == id);
                     Ok(Response::new(cri::StopContainerResponse {}))
                 }
 
@@ -227,7 +254,8 @@ macro_rules! services {
                         self.node.images().into_iter().find(|tag| *tag == wanted || image_id(tag) == wanted);
                     let size = self.image_bytes.load(Ordering::Relaxed);
                     let image = known.map(|tag| image(&tag, size));
-                    Ok(Response::new(cri::ImageStatusResponse { image, ..Default::default() }))
+                    let info = serde_json::json!({"chainID": image_id(&wanted)}).to_string();
+                    Ok(Response::new(cri::ImageStatusResponse { image, info: [("info".to_owned(), info)].into() }))
                 }
 
                 async fn pull_image(

@@ -22,6 +22,7 @@ use crate::node::{NodeFacts, NodeTree};
 use crate::objects::{Key, Objects, now, text};
 use crate::pki::server_config;
 use crate::release::{Release, STATIC_PODS, version_of_package};
+use crate::runtime_package;
 use crate::serve::{self, Running};
 use crate::systemd::{KubeletService, Systemd};
 
@@ -163,7 +164,9 @@ impl Kubelet {
         let (service, broken) = (self.systemd.kubelet(), self.broken.clone());
         let (held, joined) = (self.held.load(Ordering::Acquire), self.has_joined());
         let noticed = Some(Noticed { service, broken, held, joined, manifests });
-        let changed = noticed != self.noticed;
+        let stopped = self.runtime.take_stopped();
+        self.static_pods.retain(|component, _| !stopped.iter().any(|name| name == component));
+        let changed = noticed != self.noticed || !stopped.is_empty();
         self.noticed = noticed;
         let starting = self.static_pods.values().any(|running| running.since_ns.is_none());
         let scheduled = self.report_at.is_some() || self.looks_at.is_some();
@@ -432,6 +435,10 @@ impl Kubelet {
         }
         let reported = self.shared.objects.update(&key, |node| {
             node["status"]["nodeInfo"]["kubeletVersion"] = json!(version.to_string());
+            if let Some(running) = runtime_package::running(&self.tree) {
+                node["status"]["nodeInfo"]["containerRuntimeVersion"] =
+                    json!(format!("containerd://{running}"));
+            }
             node["status"]["conditions"] = json!([{
                 "type": "Ready", "status": "True", "reason": "KubeletReady",
                 "message": "kubelet is posting ready status", "lastHeartbeatTime": self::now(),

@@ -31,6 +31,7 @@ pub mod pki;
 pub mod programs;
 pub mod prometheus;
 pub mod rpm;
+pub mod runtime_package;
 pub mod serve;
 pub mod systemd;
 pub mod webhook;

@@ -260,7 +260,11 @@ impl NodeTree {
     fn create_kernel(&self) -> Result<()> {
         for (folder, file, content) in [
             ("/proc", "swaps", "Filename\t\t\t\tType\t\tSize\t\tUsed\t\tPriority\n"),
-            ("/proc", "meminfo", "MemTotal:       16777216 kB\nMemFree:        15728640 kB\n"),
+            (
+                "/proc",
+                "meminfo",
+                "MemTotal:       16777216 kB\nMemFree:        15728640 kB\nMemAvailable:   15728640 kB\n",
+            ),
             ("/sys/devices/system/cpu", "online", "0-3\n"),
             ("/sys/fs/cgroup", "cgroup.controllers", "cpuset cpu io memory hugetlb pids\n"),
         ] {

@@ -507,6 +507,8 @@ impl DrainForecastInput {
         });
         v1::WorkloadDescription {
             manifests: None,
+            installed: None,
+            unreportable: Vec::new(),
             nodes,
             budgets,
             pods: groups.filter(|group| !group.nodes.is_empty()).collect(),

@@ -1,4 +1,4 @@
-//! Waits until the new kube-proxy works on every node.
+//! Finds out whether the new kube-proxy works on every node.
 //!
 //! kube-proxy has no readiness probe, so its pod is Ready as soon as its process exists. On a slow node,
 //! it follows the Services only much later. Its health endpoint shows more.
@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use liftlock_agent_host::HostResult;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
@@ -42,25 +42,38 @@ pub(super) async fn wait(admin: &Access, few: u32, limit: Duration) -> HostResul
     if wanted == 0 || wanted > few {
         return Ok(true);
     }
-    let request = get(&format!("{PODS}?labelSelector=k8s-app%3Dkube-proxy"))?;
-    let pods: List<Value> = admin.json("cannot list the pods of kube-proxy", &request).await?;
-    let all = join_all(pods.items.iter().map(|pod| until_started(admin, pod)));
-    Ok(timeout(limit.saturating_sub(began.elapsed()), all).await.is_ok())
-}
-
-/// Returns when this kube-proxy has started, is old enough, or cannot be asked.
-async fn until_started(admin: &Access, pod: &Value) -> Option<()> {
-    let text = |pointer| pod.pointer(pointer)?.as_str();
-    let started: Timestamp = text("/status/containerStatuses/0/state/running/startedAt")?.parse().ok()?;
-    let age = Timestamp::now().duration_since(started).max(SignedDuration::ZERO).unsigned_abs();
-    let request = get(&format!("{PODS}/{}:10256/proxy/healthz", text("/metadata/name")?)).ok()?;
-    let asking = async {
-        while timeout(ANSWERS_WITHIN, admin.try_json(&request)).await.is_ok_and(|answer| is_starting(&answer))
-        {
+    let pods = pods(admin).await?;
+    let until_started = async |pod| {
+        while starts(admin, pod).await == Some(true) {
             sleep(PAUSE).await;
         }
     };
-    timeout(STARTS_WITHIN.checked_sub(age)?, asking).await.ok()
+    Ok(timeout(limit.saturating_sub(began.elapsed()), join_all(pods.iter().map(until_started))).await.is_ok())
+}
+
+/// See [`liftlock_agent_host::Kube::starting_kube_proxies`].
+pub(super) async fn starting(admin: &Access) -> HostResult<Vec<String>> {
+    let node = async |pod: &Value| {
+        let node = pod.pointer("/spec/nodeName")?.as_str()?;
+        starts(admin, pod).await?.then(|| node.to_owned())
+    };
+    Ok(join_all(pods(admin).await?.iter().map(node)).await.into_iter().flatten().collect())
+}
+
+async fn pods(admin: &Access) -> HostResult<Vec<Value>> {
+    let request = get(&format!("{PODS}?labelSelector=k8s-app%3Dkube-proxy"))?;
+    let pods: List<Value> = admin.json("cannot list the pods of kube-proxy", &request).await?;
+    Ok(pods.items)
+}
+
+/// Whether this kube-proxy is still starting; `None` if it is old enough, or cannot be asked.
+async fn starts(admin: &Access, pod: &Value) -> Option<bool> {
+    let text = |pointer| pod.pointer(pointer)?.as_str();
+    let started: Timestamp = text("/status/containerStatuses/0/state/running/startedAt")?.parse().ok()?;
+    // A start in the future comes from a wrong clock, and must not keep a pod young for ever.
+    STARTS_WITHIN.checked_sub(Timestamp::now().duration_since(started).unsigned_abs())?;
+    let request = get(&format!("{PODS}/{}:10256/proxy/healthz", text("/metadata/name")?)).ok()?;
+    Some(is_starting(&timeout(ANSWERS_WITHIN, admin.try_json(&request)).await.ok()?))
 }
 
 /// From 1.33 on, the answer has a `status` as soon as kube-proxy has written its first rules. An earlier

@@ -454,6 +454,10 @@ impl Kube for RealKube {
         kube_proxies::wait(&self.admin, few, limit).await
     }
 
+    async fn starting_kube_proxies(&self) -> HostResult<Vec<String>> {
+        kube_proxies::starting(&self.admin).await
+    }
+
     async fn wait_until_open(&self, limit: Duration) -> HostResult<bool> {
         let decide = |seen: WatchUpdate<Node>| seen.objects().iter().all(Node::is_uncordoned).then_some(());
         Ok(watch(&self.kubelet, "cannot watch the Node", &self.own_node(), limit, decide).await?.is_ok())

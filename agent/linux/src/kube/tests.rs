@@ -545,6 +545,22 @@ async fn agent_waits_until_a_new_kube_proxy_has_written_its_rules() {
     }
 }
 
+// Invariant: DRAIN-4
+#[tokio::test]
+async fn ready_kube_proxy_without_rules_is_reported_as_starting() {
+    let pod = |node: &str, age_s| {
+        let running = json!({"running": {"startedAt": Timestamp::now() - Duration::from_secs(age_s)}});
+        let status = json!({"containerStatuses": [{"ready": true, "state": running}]});
+        json!({"metadata": {"name": node}, "spec": {"nodeName": node}, "status": status})
+    };
+    let pods = [pod("cp1", 61), pod("w1", 0)];
+    let synced = include_str!("../../../../tests/fixtures/v1.33/kube-proxy-healthz.json");
+    for (answer, expected) in [(ok(json!({"healthy": true})), &["w1"][..]), (ok(synced), &[])] {
+        let server = Server::of_admin([list(&pods), answer]).await;
+        assert_eq!(server.kube().starting_kube_proxies().await.unwrap(), expected);
+    }
+}
+
 // Invariant: DRAIN-5
 #[tokio::test]
 async fn agent_waits_until_the_unschedulable_taint_is_removed() {

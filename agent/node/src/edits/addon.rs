@@ -1,5 +1,5 @@
 //! Finds an operator's edits to the workloads of kubeadm's add-ons. kubeadm overwrites both,
-//! except for the number of replicas. It takes a patch only for `CoreDNS`.
+//! except for the number of replicas. Only a recent kubeadm takes patches for them.
 
 use std::sync::LazyLock;
 
@@ -11,7 +11,13 @@ use super::{Compared, Patch, PatchType, edit, pod};
 use crate::kubeadm_addons::{Addon, COREDNS};
 
 /// The first minor version in which kubeadm can patch the Deployment of `CoreDNS`.
-const FIRST_PATCHABLE_MINOR: u16 = 32;
+const FIRST_WITH_COREDNS_PATCH: u16 = 32;
+
+/// The first minor version in which kubeadm can patch the `DaemonSet` of kube-proxy.
+pub const FIRST_WITH_KUBE_PROXY_PATCH: u16 = 37;
+
+/// The start of the name of that patch. An earlier kubeadm ignores the file.
+pub const KUBE_PROXY_PATCH_TARGET: &str = "kubeproxydaemonset";
 
 /// The values that the API server gives to fields that kubeadm omits. They belong to the stable API
 /// `v1`. A dry run would show them too, but then an admission webhook could stop every plan.
@@ -35,17 +41,40 @@ const NOT_COMPARED: [&str; 4] = ["paused", "replicas", "selector", "template"];
 
 /// Compares an add-on's workload with `made`, which is the `spec` that the kubeadm of the minor
 /// version `kubeadm` writes.
-pub(super) fn compare(addon: &Addon, kubeadm: u16, mut made: Value, workload: &Value) -> Compared {
-    let is_patchable = addon.name == COREDNS.name && kubeadm >= FIRST_PATCHABLE_MINOR;
-    let fate = if is_patchable { EditFate::Kept } else { EditFate::Lost };
+pub(super) fn compare(addon: &Addon, kubeadm: u16, made: &Value, workload: &Value) -> Compared {
+    let (target, first) = if addon.name == COREDNS.name {
+        ("corednsdeployment", FIRST_WITH_COREDNS_PATCH)
+    } else {
+        (KUBE_PROXY_PATCH_TARGET, FIRST_WITH_KUBE_PROXY_PATCH)
+    };
+    let kept = || with_patch(Some(target), made.clone(), workload);
+    if kubeadm >= first {
+        return kept();
+    }
+    let mut lost = with_patch(None, made.clone(), workload);
+    // The kubeadm of the next minor version takes this patch, and a rollback restores kube-proxy from the
+    // backup. Only the coordinator knows whether that minor is the target.
+    if target == KUBE_PROXY_PATCH_TARGET && kubeadm + 1 == first {
+        let Compared { edits, patches } = kept();
+        for (edit, _) in lost.edits.iter_mut().zip(edits).filter(|(_, then)| then.fate() == EditFate::Kept) {
+            edit.kept_from_minor = first.into();
+        }
+        lost.patches = patches;
+    }
+    lost
+}
+
+/// `target` is the name under which kubeadm takes a patch for the workload, if it takes one.
+fn with_patch(target: Option<&str>, mut made: Value, workload: &Value) -> Compared {
+    let fate = if target.is_some() { EditFate::Kept } else { EditFate::Lost };
     let (found, mut edits) = (&workload["spec"], Vec::new());
     add_api_defaults(&mut made, found);
     let mut spec = differences(&made, found, &NOT_COMPARED, fate, &mut edits);
     let [made, found] = [&made, found].map(|spec| spec.pointer("/template/spec").unwrap_or(&Value::Null));
     let pods = differences_of_pods(made, found.clone(), fate, &mut edits);
     spec.extend((!pods.is_empty()).then(|| ("template".to_owned(), json!({"spec": pods}))));
-    let patch = (is_patchable && !spec.is_empty()).then(|| Patch {
-        target: "corednsdeployment".to_owned(),
+    let patch = target.filter(|_| !spec.is_empty()).map(|target| Patch {
+        target: target.to_owned(),
         kind: PatchType::Strategic,
         content: json!({"spec": spec}),
     });
@@ -169,7 +198,7 @@ mod tests {
         };
         let mut workload: Value = serde_json::from_str(stored).unwrap();
         change(&mut workload["spec"]);
-        compare(addon, kubeadm, spec_in(addon, printed).unwrap(), &workload)
+        compare(addon, kubeadm, &spec_in(addon, printed).unwrap(), &workload)
     }
 
     fn fates(edits: &[Edit]) -> Vec<(&str, EditFate)> {
@@ -248,7 +277,7 @@ mod tests {
 
     #[test]
     fn edit_of_coredns_is_lost_if_kubeadm_cannot_patch_it() {
-        let Compared { edits, patches } = compared(&COREDNS, FIRST_PATCHABLE_MINOR - 1, |pods| {
+        let Compared { edits, patches } = compared(&COREDNS, FIRST_WITH_COREDNS_PATCH - 1, |pods| {
             pods["containers"][0]["resources"]["limits"]["memory"] = json!("1Gi");
         });
         let limit = edit("resources.limits.memory", &json!("1Gi"), Lost, &json!("170Mi"));
@@ -275,7 +304,27 @@ mod tests {
     }
 
     #[test]
-    fn every_edit_of_kube_proxy_is_lost() {
+    fn edit_of_kube_proxy_gets_a_patch_from_the_upgrade_to_1_37_on() {
+        let change = |pods: &mut Value| {
+            pods["priorityClassName"] = json!("own");
+            pods["containers"][0]["image"] = json!("shop.example/proxy:v1.36.2");
+        };
+        let [before, after] = [36, 37].map(|kubeadm| compared(&KUBE_PROXY, kubeadm, change));
+        let kept_from: Vec<_> =
+            before.edits.iter().map(|edit| (&*edit.setting, edit.kept_from_minor)).collect();
+        assert_eq!(kept_from, [("priorityClassName", 37), ("image", 0)]);
+        assert_eq!(fates(&before.edits), [("image", Lost), ("priorityClassName", Lost)]);
+        assert_eq!(fates(&after.edits), [("image", Lost), ("priorityClassName", Kept)]);
+        assert_eq!(before.patches, after.patches);
+        assert_eq!(after.patches[0].file_name(), "kubeproxydaemonset+strategic.json");
+        assert_eq!(
+            after.patches[0].content,
+            json!({"spec": {"template": {"spec": {"priorityClassName": "own"}}}})
+        );
+    }
+
+    #[test]
+    fn every_edit_of_kube_proxy_is_lost_before_that() {
         let Compared { edits, patches } = compared(&KUBE_PROXY, 33, |pods| {
             pods["priorityClassName"] = json!("own");
             pods["containers"][0]["resources"] = json!({"requests": {"memory": "64Mi"}});

@@ -25,6 +25,7 @@ mod pod;
 mod rewritten;
 pub mod unedited;
 pub mod withdrawn;
+pub use addon::{FIRST_WITH_KUBE_PROXY_PATCH, KUBE_PROXY_PATCH_TARGET};
 use diff::Difference;
 pub use etcd::etcd_folder_refusal;
 pub use masking::without_passwords;
@@ -141,7 +142,7 @@ impl Edits {
                 Installed::ByKubeadm(found) => {
                     let registry = configuration.image_repository_of(addon.name);
                     let made = baseline::addon(host, kubeadm, &addon, registry).await?;
-                    addon::compare(&addon, kubeadm.minor, made, &found)
+                    addon::compare(&addon, kubeadm.minor, &made, &found)
                 }
                 Installed::ByOther(sign) => {
                     let owner = edit("owner", &sign.into(), EditFate::LeftAlone, &Value::Null);
@@ -317,6 +318,9 @@ pub fn describe(edit: &Edit) -> String {
     if arrives(edit) {
         return format!("the upgrade adds {setting}={instead} from the cluster's configuration");
     }
+    if edit.kept_from_minor > 0 {
+        return format!("only an upgrade to 1.{} or later keeps the edit of {setting}", edit.kept_from_minor);
+    }
     // The agent reports a removed setting and a setting with an empty value in the same way.
     if value.is_empty() {
         let fate = match edit.fate() {
@@ -354,6 +358,7 @@ fn edit(setting: &str, value: &Value, fate: EditFate, instead: &Value) -> Edit {
         value: display(setting, value),
         fate: fate.into(),
         instead: display(setting, instead),
+        kept_from_minor: 0,
     }
 }
 

@@ -82,7 +82,7 @@ mod tests {
     }
 
     fn edit(setting: &str, fate: EditFate) -> Edit {
-        Edit { setting: setting.to_owned(), value: "x".to_owned(), fate: fate.into(), instead: String::new() }
+        Edit { setting: setting.to_owned(), value: "x".to_owned(), fate: fate.into(), ..Edit::default() }
     }
 
     #[test]

@@ -78,7 +78,7 @@ pub(crate) async fn upgrade(
             .forward(cx, None, Box::pin(run_kubeadm(cx, version, &command, pre, &backup)))
             .await?;
     }
-    kube_proxy_last::replace(cx, version, command).await?;
+    kube_proxy_last::replace(cx, version, command, &backup).await?;
     kubeadm_addons::after_kubeadm(cx, &backup).await?;
     warn_of_old_certificates(cx).await?;
     Ok(Mark { version, seen: [].into() }.write(cx).await?)

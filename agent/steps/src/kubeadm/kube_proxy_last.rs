@@ -8,6 +8,8 @@ use std::time::Duration;
 use liftlock_agent_engine::context::{Context, TimeSpent};
 use liftlock_agent_engine::step::StepFailure;
 use liftlock_agent_host::HostResult;
+use liftlock_agent_node::backup::{Backup, PATCHES};
+use liftlock_agent_node::edits::{FIRST_WITH_KUBE_PROXY_PATCH, KUBE_PROXY_PATCH_TARGET};
 use liftlock_agent_node::kubeadm_addons::{COREDNS, Installed, KUBE_PROXY};
 use liftlock_proto::argv::{self, SKIP_PHASES_MIN_MINOR};
 use liftlock_proto::v1::{DescribeReplicas, ReplicaState, WorkloadName};
@@ -48,13 +50,17 @@ pub(crate) async fn replace(
     cx: &Context,
     version: KubernetesVersion,
     upgrade: &Command,
+    backup: &Backup,
 ) -> Result<(), StepFailure> {
     if !can_defer(cx, version, upgrade).await? {
         return Ok(());
     }
     command().settle(cx).await?;
     cx.timed(TimeSpent::Wait, wait_for_dns(cx)).await?;
-    command().run(cx).await
+    let folder = backup.folder.path().join(PATCHES);
+    let has_patch = version.minor >= FIRST_WITH_KUBE_PROXY_PATCH
+        && cx.host.files.list(&folder).await?.iter().any(|name| name.starts_with(KUBE_PROXY_PATCH_TARGET));
+    command().patched(has_patch.then_some(&*folder)).run(cx).await
 }
 
 async fn can_defer(cx: &Context, version: KubernetesVersion, upgrade: &Command) -> HostResult<bool> {

@@ -22,6 +22,9 @@ pub struct Edit {
     /// The value that kubeadm writes in place of the operator's value. Empty if the upgrade keeps
     /// the setting, or if kubeadm writes no value.
     pub instead: String,
+    /// From this minor version on, the target's kubeadm keeps the setting after all. See [`Self::at`].
+    #[serde(skip)]
+    pub kept_from_minor: Option<u16>,
 }
 
 /// What an upgrade does to a changed setting.
@@ -40,6 +43,16 @@ pub enum Fate {
 }
 
 impl Edit {
+    /// This edit with the fate that it has in an upgrade to the minor version `target`.
+    #[must_use]
+    pub fn at(&self, target: u16) -> Self {
+        let edit = Self { kept_from_minor: None, ..self.clone() };
+        if self.kept_from_minor.is_some_and(|first| first <= target) {
+            return Self { fate: Fate::Kept, instead: String::new(), ..edit };
+        }
+        edit
+    }
+
     /// Returns true if the setting is in a file on the node, and false if it is in a Kubernetes
     /// object. A setting in an object is reported several times, once by each control plane.
     pub fn is_in_a_file(&self) -> bool {

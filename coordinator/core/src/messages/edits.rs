@@ -15,14 +15,16 @@ impl Edit {
             v1::EditFate::LeftAlone => Fate::LeftAlone,
             v1::EditFate::Lost | v1::EditFate::Unspecified => Fate::Lost,
         };
-        let v1::Edit { setting, value, fate: _, instead } = message;
-        Self { file, setting, value, fate, instead }
+        let v1::Edit { setting, value, fate: _, instead, kept_from_minor } = message;
+        let kept_from_minor = u16::try_from(kept_from_minor).ok().filter(|minor| *minor > 0);
+        Self { file, setting, value, fate, instead, kept_from_minor }
     }
 
     /// Converts this changed setting to a gRPC message. `nodes` are the nodes that have the
     /// setting.
     pub fn on_nodes(self, nodes: Vec<String>) -> v1::PlannedEdit {
-        let Self { file, setting, value, fate, instead } = self;
+        let Self { file, setting, value, fate, instead, kept_from_minor } = self;
+        let kept_from_minor = kept_from_minor.unwrap_or_default().into();
         let fate = match fate {
             Fate::Kept => v1::EditFate::Kept,
             Fate::Replaced => v1::EditFate::Replaced,
@@ -31,7 +33,7 @@ impl Edit {
         };
         v1::PlannedEdit {
             path: file,
-            edit: Some(v1::Edit { setting, value, fate: fate.into(), instead }),
+            edit: Some(v1::Edit { setting, value, fate: fate.into(), instead, kept_from_minor }),
             nodes,
         }
     }

@@ -7,6 +7,7 @@ use liftlock_proto::version::KubernetesVersion;
 
 use super::gates::without_agents::{Answer, Seen, answers};
 use super::gates::{self, Gate};
+use super::minors::stops;
 use super::path::{Path, raise};
 use super::planning::arranged;
 use super::situation::Situation;
@@ -20,11 +21,6 @@ pub struct Checked {
     /// The plans that the upgrade would have if all gates were open. They are only for the
     /// forecast. `None` if the Nodes are unknown.
     pub path: Option<Path>,
-}
-
-/// The stops of an upgrade from `from` to `to`: the `.0` release of each minor between, and `to`.
-pub fn stops(from: KubernetesVersion, to: KubernetesVersion) -> impl Iterator<Item = KubernetesVersion> {
-    (from.minor + 1..to.minor).map(move |minor| KubernetesVersion::new(to.major, minor, 0)).chain([to])
 }
 
 /// Checks an upgrade from `from` to `to`, with its [`stops`].

@@ -16,6 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use liftlock_proto::blocked::OnBlocked;
+use liftlock_proto::installed::Installed;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{Plan, Policy};
 use liftlock_proto::v1::{ManifestFacts, NewPodFirst};
@@ -61,6 +62,10 @@ pub struct Workloads {
     pub old_agents: BTreeSet<NodeName>,
     /// Helm's releases and kubectl's annotations; `None` if they were not read.
     pub manifests: Option<ManifestFacts>,
+    /// What the cluster runs besides Kubernetes; `None` if that was not read.
+    pub installed: Option<Installed>,
+    /// For each health check, why its objects cannot be read; an empty text if they can.
+    pub unreportable: Vec<String>,
 }
 
 /// The capacity that a Node has for pods that are evicted from other nodes.

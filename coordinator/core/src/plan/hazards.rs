@@ -15,7 +15,7 @@ const GIT_REPO_GONE: u16 = 36;
 const SE_LINUX_MOUNT_AND_EVENTS: u16 = 37;
 
 /// The warnings for an upgrade from the minor `from` to the minor `to`, as messages.
-pub fn warnings(installed: &Installed, manifests: &ManifestFacts, from: u16, to: u16) -> Vec<String> {
+pub(super) fn warnings(installed: &Installed, manifests: &ManifestFacts, from: u16, to: u16) -> Vec<String> {
     let enters = |minor: u16| from < minor && minor <= to;
     let mut all = Vec::new();
     all.extend(warning("whether every APIService is available", &installed.unavailable_api_services, |names| {
@@ -81,7 +81,7 @@ fn stuck_releases(manifests: &ManifestFacts, from: u16) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use liftlock_proto::installed::InstalledWorkload;
+    use liftlock_proto::v1::InstalledWorkload;
 
     use super::*;
 

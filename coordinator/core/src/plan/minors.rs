@@ -4,10 +4,16 @@
 use std::sync::LazyLock;
 
 use jiff::civil::Date;
+use liftlock_proto::version::KubernetesVersion;
 use serde::Deserialize;
 
 static TABLE: LazyLock<Minors> =
     LazyLock::new(|| toml::from_str(include_str!("minors.toml")).unwrap_or_default());
+
+/// The stops of an upgrade from `from` to `to`: the `.0` release of each minor between, and `to`.
+pub fn stops(from: KubernetesVersion, to: KubernetesVersion) -> impl Iterator<Item = KubernetesVersion> {
+    (from.minor + 1..to.minor).map(move |minor| KubernetesVersion::new(to.major, minor, 0)).chain([to])
+}
 
 /// The table of all known Kubernetes minor versions.
 pub fn minors() -> &'static Minors {

@@ -91,13 +91,15 @@ impl Path {
     /// each setting to the nodes that have it. The nodes are listed in upgrade order.
     pub fn edits(&self, report: &ClusterReport) -> BTreeMap<Edit, Vec<NodeName>> {
         let mut found = BTreeMap::<_, Vec<NodeName>>::new();
+        // The first kubeadm that runs decides what is kept.
+        let first = self.plans().find(|plan| plan.from_version != plan.to_version).unwrap_or(&self.first);
         for planned in
             self.plans().filter(|plan| !plan.policy.kind.is_maintenance()).flat_map(|plan| &plan.nodes)
         {
             let edits =
                 report.agent(&planned.name).and_then(|agent| agent.findings.edits.as_ref()?.as_ref().ok());
             for edit in edits.into_iter().flatten() {
-                let nodes = found.entry(edit.clone()).or_default();
+                let nodes = found.entry(edit.at(first.to_version.minor)).or_default();
                 if !nodes.contains(&planned.name) {
                     nodes.push(planned.name.clone());
                 }

@@ -94,6 +94,13 @@ pub fn first_invalid(checks: &[HealthCheck]) -> Option<String> {
     Some(format!("`spec.healthChecks[{at}]` is invalid. Cause: {why}"))
 }
 
+/// Describes the first check whose objects cannot be read. `causes` has a text for each check, which is
+/// empty if they can.
+pub fn first_unreadable(causes: &[String]) -> Option<String> {
+    let (at, why) = causes.iter().enumerate().find(|(_, why)| !why.is_empty())?;
+    Some(format!("`spec.healthChecks[{at}]` cannot read its objects. Cause: {why}"))
+}
+
 /// Describes the first of `checks` that fails on the `reported` objects.
 pub fn first_failure(checks: &[HealthCheck], reported: &[FoundObjects]) -> Option<String> {
     checks.iter().enumerate().find_map(|(at, check)| {

@@ -68,6 +68,7 @@ fn failed_taint_update_is_retried_without_blocking_the_rollout() {
     assert_eq!(coordinator.node("cp2").phase(), v1::NodePhase::Leased);
     let (nodes, pause_ms) = agents[2].marked(&coordinator, "the same");
     assert_eq!((nodes.len(), pause_ms), (3, 5000), "the agent with the lease does not get the order");
+    assert_eq!(coordinator.rollout().taint, "", "the API server of cp2 may be restarting");
     let (_, pause_ms) = agents[0].marked(&coordinator, "");
     assert_eq!(pause_ms, 10_000);
     assert_eq!(coordinator.rollout().taint, "");

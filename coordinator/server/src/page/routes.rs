@@ -16,6 +16,7 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use liftlock_core::history::HistoryRecord;
 use liftlock_core::messages;
+use liftlock_core::plan::compatibility::Table;
 use liftlock_keeper::KeeperError;
 use liftlock_proto::name::{NameError, NodeName, PlanId};
 use liftlock_proto::v1;
@@ -287,7 +288,8 @@ async fn drains(State(site): State<Arc<Site>>, visitor: Visitor) -> Result<Html<
         Ok((path, _)) if path.first.nodes.is_empty() => "No node is waiting to be upgraded.".to_owned(),
         Ok((path, conduct)) => {
             let workloads = site.keeper.workloads().await;
-            let (forecast, _) = blocking(move || site.keeper.forecast(&path, &conduct, workloads)).await;
+            let outlook = move || site.keeper.outlook(&path, &conduct, &workloads, &Table::default());
+            let forecast = blocking(outlook).await.forecast;
             let forecast = ForecastView::from(forecast).table(Paint::OFF);
             format!("What will happen when the remaining nodes are drained:\n{forecast}")
         }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use liftlock_core::plan::compatibility::Table;
 use liftlock_core::plan::refusal::Refusal;
 use liftlock_document::UpgradePlan;
 use liftlock_keeper::{Followed, Keeper, KeeperError, addons};
@@ -186,8 +187,9 @@ async fn begin(
     if let Ok(path) = keeper.plan(target, &policy) {
         let mut against = addons::refused(&path, &keeper.preview_addons(&path).await);
         let (workloads, keeper, conduct) =
-            (keeper.workloads_for(&path).await, Arc::clone(keeper), conduct.clone());
-        against.extend(blocking(move || keeper.forecast(&path, &conduct, workloads)).await.1);
+            (keeper.workloads_for(path.versions(), &conduct).await, Arc::clone(keeper), conduct.clone());
+        let outlook = move || keeper.outlook(&path, &conduct, &workloads, &Table::built_in());
+        against.extend(blocking(outlook).await.refusals);
         if !against.is_empty() {
             return Err(NotStarted::Refused(against));
         }

@@ -12,6 +12,7 @@ pub mod access;
 pub mod agents;
 mod inbox;
 pub mod operators;
+mod planning;
 mod store;
 mod watch;
 

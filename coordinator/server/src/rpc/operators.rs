@@ -15,12 +15,11 @@ use liftlock_document::{ObjectName, UpgradePlan};
 use liftlock_identity::scope::{Right, Scope};
 use liftlock_identity::subject::{Role, Subject};
 use liftlock_identity::token::TokenRecord;
-use liftlock_keeper::addons::refused;
 use liftlock_keeper::{Keeper, KeeperError, Order, right_for};
 use liftlock_proto::convert::is_default;
 use liftlock_proto::message;
 use liftlock_proto::name::NodeName;
-use liftlock_proto::plan::{Plan, PlanKind, Policy};
+use liftlock_proto::plan::{Plan, Policy};
 use liftlock_proto::printable;
 use liftlock_proto::v1;
 use liftlock_proto::v1::asked::Kind;
@@ -33,7 +32,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::access::{caller, operator, recheck};
-use super::{status, store, watch, with_keeper};
+use super::{planning, status, store, watch, with_keeper};
 use crate::notify::Notifier;
 use crate::page::Site;
 
@@ -139,78 +138,9 @@ impl OperatorService for Operators {
         request: Request<v1::MakePlanRequest>,
     ) -> Result<Response<v1::MakePlanResponse>, Status> {
         let refresh = self.refreshes_packages(&request)?;
-        let v1::MakePlanRequest { to_version, policy, conduct } = request.into_inner();
-        let policy = Policy::try_from(policy.unwrap_or_default()).map_err(invalid)?;
-        let conduct = read_conduct(conduct)?;
-        let mut refusals = self.keeper.require_facts(refresh).await;
-        // Maintenance keeps the cluster's version. By default, a new machine joins with it.
-        let keeps_version = match policy.kind {
-            PlanKind::Maintenance(_) => true,
-            PlanKind::Replacement(_) => to_version.is_empty(),
-            PlanKind::Upgrade | PlanKind::Undo { .. } => false,
-        };
-        let target = if keeps_version {
-            with_keeper(&self.keeper, Keeper::cluster_version).await?
-        } else {
-            to_version.parse().map_err(invalid)?
-        };
-        let wanted = conduct.clone();
-        let planned =
-            with_keeper(&self.keeper, move |keeper| Ok(keeper.plan_with_conduct(target, &policy, &wanted)));
-        let path = match planned.await? {
-            Ok(path) if refusals.is_empty() => Some(path),
-            Ok(_) => None,
-            Err(more) => {
-                refusals.extend(more);
-                None
-            }
-        };
-        let mut addons = Vec::new();
-        if let Some(planned) = &path {
-            addons = self.keeper.preview_addons(planned).await;
-            refusals.extend(refused(planned, &addons));
-        }
-        let path = path.filter(|_| refusals.is_empty());
-        let forecast = match &path {
-            Some(path) => {
-                let (path, workloads) = (path.clone(), self.keeper.workloads_for(path).await);
-                let forecast = move |keeper: &Keeper| Ok(keeper.forecast(&path, &conduct, workloads));
-                let (forecast, halts) = with_keeper(&self.keeper, forecast).await?;
-                refusals.extend(halts);
-                Some(forecast)
-            }
-            None => None,
-        };
-        let path = path.filter(|_| refusals.is_empty());
-        let edits = path.as_ref().map(|path| self.keeper.edits_on(path)).unwrap_or_default();
-        let raised_by_hand = path.as_ref().map(|_| self.keeper.raised_by_hand()).unwrap_or_default();
-        let (terms, signer_keys) = path.as_ref().map(|path| self.keeper.terms_for(path)).unzip();
-        let coordinator_note = path.as_ref().and_then(|path| self.keeper.coordinator_note(path));
-        let limits = path.as_ref().map(|path| self.keeper.limits_of(path)).unwrap_or_default();
-        let names = |nodes: Vec<NodeName>| nodes.into_iter().map(Into::into).collect();
-        let edits = edits.into_iter().map(|(edit, nodes)| edit.on_nodes(names(nodes))).collect();
-        let (plan, onward) = path.map_or((None, Vec::new()), |Path { first, onward }| {
-            (Some(first.into()), onward.into_iter().map(Into::into).collect())
-        });
-        Ok(Response::new(v1::MakePlanResponse {
-            plan,
-            refusals: refusals
-                .into_iter()
-                .map(messages::refusal)
-                .map(|it| unless_refreshed(refresh, it))
-                .collect(),
-            onward,
-            forecast,
-            addons,
-            edits,
-            raised_by_hand,
-            terms: terms.map(Into::into),
-            signer_keys: signer_keys.unwrap_or_default(),
-            knows_sparing: true,
-            signatures_required: self.keeper.signatures_required(),
-            coordinator_note: coordinator_note.unwrap_or_default(),
-            limits,
-        }))
+        let mut answer = planning::answer(&self.keeper, request.into_inner(), refresh).await?;
+        answer.refusals = answer.refusals.into_iter().map(|it| unless_refreshed(refresh, it)).collect();
+        Ok(Response::new(answer))
     }
 
     async fn list_gates(
@@ -662,7 +592,7 @@ fn optional<T: FromStr<Err: std::error::Error>>(text: &str) -> Result<Option<T>,
     if text.is_empty() { Ok(None) } else { text.parse().map(Some).map_err(invalid) }
 }
 
-fn read_conduct(message: Option<v1::Conduct>) -> Result<Conduct, Status> {
+pub(super) fn read_conduct(message: Option<v1::Conduct>) -> Result<Conduct, Status> {
     // The error may say that a newer version of Liftlock is needed. Name the coordinator in the
     // message, so that the operator knows which machine to update.
     Conduct::try_from(message.unwrap_or_default()).map_err(|error| {
@@ -670,7 +600,7 @@ fn read_conduct(message: Option<v1::Conduct>) -> Result<Conduct, Status> {
     })
 }
 
-fn invalid(error: impl std::error::Error) -> Status {
+pub(super) fn invalid(error: impl std::error::Error) -> Status {
     Status::invalid_argument(error.to_string())
 }
 

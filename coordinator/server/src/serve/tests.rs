@@ -196,7 +196,7 @@ async fn plan_for_5000_nodes_can_be_made_and_applied() {
     ];
     let ignore_preflight_errors = ignored.map(str::to_owned).into();
     let policy = Some(Policy { ignore_preflight_errors, ..Policy::default() }.into());
-    let wanted = v1::MakePlanRequest { to_version: "v1.33.9".to_owned(), policy, conduct: None };
+    let wanted = v1::MakePlanRequest { to_version: "v1.33.9".to_owned(), policy, ..Default::default() };
     let made = client.make_plan(wanted).await.unwrap().into_inner();
     assert_eq!(made.refusals, []);
     let is_large = |bytes| assert!(bytes > USUAL, "{bytes} bytes are too few to test the limit");

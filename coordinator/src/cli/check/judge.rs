@@ -3,19 +3,19 @@
 use liftlock_agent_survey::operator::Survey;
 use liftlock_core::cluster::{Fact, RequestedApi};
 use liftlock_core::messages;
-use liftlock_core::plan::check::{Checked, check, stops};
-use liftlock_core::plan::compatibility::{Table, add_ons};
+use liftlock_core::plan::check::{Checked, check};
+use liftlock_core::plan::compatibility::{Compatibility, Table};
+use liftlock_core::plan::consent::{self, Attempt, Consent};
 use liftlock_core::plan::forecast::{Workloads, forecast};
 use liftlock_core::plan::gates::Verdict;
 use liftlock_core::plan::gates::request::DRAIN_WILL_HALT;
 use liftlock_core::plan::gates::without_agents::Seen;
-use liftlock_core::plan::hazards;
 use liftlock_core::rollout::duration::durations;
 use liftlock_proto::plan::Policy;
 use liftlock_proto::strategy::Strategy;
-use liftlock_proto::v1::{self, ClusterFacts, Undeletable};
+use liftlock_proto::v1::{self, ClusterFacts, GateVerdict};
 use liftlock_proto::version::KubernetesVersion;
-use liftlock_view::check::{CheckView, Outcome};
+use liftlock_view::check::CheckView;
 
 /// A surveyed cluster and its upgrade.
 pub(super) struct Case {
@@ -23,7 +23,6 @@ pub(super) struct Case {
     versions: (KubernetesVersion, KubernetesVersion),
     seen: Seen,
     workloads: Fact<Workloads>,
-    warnings: Vec<String>,
 }
 
 impl Case {
@@ -40,57 +39,35 @@ impl Case {
             api: one.api,
             removed_in: one.removed_in.try_into().unwrap_or(u16::MAX),
         };
-        let minors: Vec<u16> = stops(from, to).map(|stop| stop.minor).collect();
-        let warnings = hazards::warnings(&installed, &manifests, from.minor, to.minor);
+        let compatibility = Compatibility::of(table, &installed.into(), &manifests, (from, to));
         let seen = Seen {
             report: liftlock_keeper::cluster_report(&facts, &facts, ""),
             requested: requested.map(|all| all.into_iter().map(requested_api).collect()),
             nodes_unread,
             configuration_unread,
             manifests,
-            add_ons: installed.workloads.map(|all| add_ons(table, &all, from.minor, &minors)),
+            compatibility,
         };
-        Self {
-            server,
-            versions: (from, to),
-            seen,
-            workloads: workloads.map(liftlock_keeper::workloads),
-            warnings,
-        }
+        Self { server, versions: (from, to), seen, workloads: workloads.map(liftlock_keeper::workloads) }
     }
 
     /// The answer, and the options that would accept all its problems. There are no such options if a
     /// problem cannot be accepted.
     pub(super) fn answer(self, policy: &Policy) -> (CheckView, Option<Vec<String>>) {
-        let mut view = self.judge(policy);
-        let (mut wider, mut options) = (policy.clone(), Vec::new());
-        let refuses =
-            |what| view.forecast.iter().flat_map(|all| &all.findings).any(|one| one.undeletable == what);
-        for (what, allowed, option) in [
-            (Undeletable::EmptyDirData, &mut wider.delete_empty_dir_data, "--delete-empty-dir-data"),
-            (Undeletable::UnmanagedPod, &mut wider.delete_unmanaged_pods, "--delete-unmanaged-pods"),
-        ] {
-            if refuses(what) {
-                *allowed = true;
-                options.push(option.to_owned());
-            }
-        }
-        // A drain that is refused hides what it would take down, and what would block it.
-        let eventual = (!options.is_empty()).then(|| self.judge(&wider));
-        let closed = eventual.as_ref().unwrap_or(&view).gates.iter().filter(|gate| gate.state == "refused");
-        let closed: Vec<String> = closed.map(|gate| gate.name.clone()).collect();
-        wider.accepted.extend(closed.clone());
-        let suffices = closed.is_empty() || self.judge(&wider).result != Outcome::Refused;
-        if !closed.is_empty() {
-            options.extend(["--accept".to_owned(), closed.join(",")]);
-        }
-        view.eventual = eventual.and_then(|eventual| eventual.forecast);
-        view.add_ons = self.seen.add_ons.into_iter().flatten().map(Into::into).collect();
-        view.warnings = self.warnings;
-        (view, suffices.then_some(options))
+        let Consent { policy: wider, forecast: eventual } = consent::find(policy, |policy| {
+            let (gates, _, forecast) = self.judge(policy);
+            let closed = gates.into_iter().filter(|gate| gate.verdict() == GateVerdict::Refused);
+            Attempt { closed: closed.map(|gate| gate.name).collect(), forecast }
+        });
+        let (gates, unchecked, forecast) = self.judge(policy);
+        let compatibility = self.seen.compatibility.into();
+        let mut view = CheckView::new(self.server, self.versions, gates, unchecked, forecast, compatibility);
+        view.eventual = eventual.map(Into::into);
+        (view, wider.map(|wider| consent::options(policy, &wider)))
     }
 
-    fn judge(&self, policy: &Policy) -> CheckView {
+    /// The gates that the API can answer, the names of the others, and the forecast.
+    fn judge(&self, policy: &Policy) -> (Vec<v1::Gate>, Vec<&'static str>, Option<v1::Forecast>) {
         let Checked { mut gates, unchecked, path } = check(&self.seen, self.versions, policy);
         let is_in_place = [policy.workers.strategy, policy.control_planes.strategy] == [Strategy::InPlace; 2];
         let met = match (&path, &self.workloads) {
@@ -119,6 +96,6 @@ impl Case {
         let forecast = path.filter(|_| met.is_ok()).map(|path| messages::forecast(met, durations(&path, [])));
         let gates = gates.into_iter().map(messages::gate).collect();
         let unchecked = unchecked.into_iter().map(|gate| gate.name).collect();
-        CheckView::new(self.server.clone(), self.versions, gates, unchecked, forecast)
+        (gates, unchecked, forecast)
     }
 }

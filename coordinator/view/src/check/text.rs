@@ -5,11 +5,12 @@ use std::fmt::Write as _;
 
 use liftlock_core::plan::gates::request::DRAIN_WILL_HALT;
 
-use super::{CheckView, Outcome, add_ons, once};
-use crate::forecast::FindingView;
+use super::{CheckView, Outcome};
+use crate::forecast::ForecastView;
 use crate::gates::GateView;
 use crate::paint::{Paint, Tone};
-use crate::{View, counted};
+use crate::refusal::{REPAIR_OR_ACCEPT, next_step};
+use crate::{View, counted, once};
 
 impl View for CheckView {
     fn table(&self, paint: Paint) -> String {
@@ -18,16 +19,11 @@ impl View for CheckView {
             (Tone::Bad, "Problems", self.findings("refused", paint)),
             (Tone::Notice, "Accepted", self.findings("accepted", paint)),
             (Tone::Notice, "Could not be seen", self.unseen(paint)),
-            (Tone::Notice, "Warnings", self.warnings.clone()),
-            (Tone::Notice, "During the drains", self.effects()),
+            (Tone::Notice, "Warnings", self.compatibility.warnings.clone()),
+            (Tone::Notice, "During the drains", self.drains().map(ForecastView::effects).unwrap_or_default()),
         ];
-        for (tone, heading, lines) in sections.iter().filter(|(.., lines)| !lines.is_empty()) {
-            let _ =
-                writeln!(text, "{}\n  {}", paint.paint(*tone, &format!("{heading}:")), lines.join("\n  "));
-        }
-        if !self.add_ons.is_empty() {
-            let _ = write!(text, "{}", add_ons::table(&self.add_ons, &self.stops, paint));
-        }
+        text.extend(sections.map(|(tone, heading, lines)| once::section(tone, heading, &lines, paint)));
+        text += &self.compatibility.table(self.has_details, paint);
         if self.has_details {
             text += &self.details(paint);
         }
@@ -49,31 +45,24 @@ impl CheckView {
             }
             Outcome::Refused => (Tone::Bad, format!("{} would refuse this upgrade", gates("refused"))),
         };
-        let Self { server, from_version, to_version, stops, .. } = self;
-        let mut text =
-            format!("{}: {from_version} → {to_version} at {server}\n", paint.paint(tone, &verdict));
-        let ends: Vec<_> = self.end_of_life.iter().map(|(minor, day)| format!("{minor} on {day}")).collect();
-        let ends = if ends.is_empty() { "unknown".to_owned() } else { ends.join(", ") };
-        let _ = writeln!(text, "Stops: {}. End of life: {ends}.", stops.join(", "));
-        text
+        let Self { server, from_version, to_version, compatibility, .. } = self;
+        format!(
+            "{}: {from_version} → {to_version} at {server}
+{}",
+            paint.paint(tone, &verdict),
+            compatibility.way()
+        )
     }
 
-    /// The drains that halt the rollout: those that are refused now, and those that are blocked afterwards.
-    fn halts(&self) -> impl Iterator<Item = &FindingView> {
-        let now = self.forecast.iter().flat_map(|forecast| &forecast.findings);
-        now.chain(self.eventual_findings()).filter(|finding| finding.halts())
-    }
-
-    fn eventual_findings(&self) -> impl Iterator<Item = &FindingView> {
-        self.eventual.as_ref().or(self.forecast.as_ref()).into_iter().flat_map(|forecast| &forecast.findings)
+    fn drains(&self) -> Option<&ForecastView> {
+        self.eventual.as_ref().or(self.forecast.as_ref())
     }
 
     fn findings(&self, state: &str, paint: Paint) -> Vec<String> {
         let of_gate = |gate: &GateView| {
-            let messages = if gate.name == DRAIN_WILL_HALT.name && self.forecast.is_some() {
-                once::merged(self.halts())
-            } else {
-                once::advised_once(&gate.findings)
+            let messages = match self.drains() {
+                Some(forecast) if gate.name == DRAIN_WILL_HALT.name => forecast.halts(),
+                _ => once::advised_once(&gate.findings),
             };
             let name = paint.paint(Tone::Strong, &gate.name);
             messages.into_iter().map(|message| format!("{name}: {message}")).collect::<Vec<_>>()
@@ -99,24 +88,8 @@ impl CheckView {
         causes.into_iter().map(line).chain(rights).collect()
     }
 
-    fn effects(&self) -> Vec<String> {
-        let Some(forecast) = self.eventual.as_ref().or(self.forecast.as_ref()) else { return Vec::new() };
-        let mut lines = once::merged(forecast.findings.iter().filter(|finding| !finding.halts()));
-        if forecast.left_out > 0 {
-            lines.push(format!("The list omits {}", counted(forecast.left_out, "more finding")));
-        }
-        if forecast.findings.is_empty() {
-            lines.push("no workload goes down, and evicted pods fit elsewhere".to_owned());
-        }
-        lines
-    }
-
     fn details(&self, paint: Paint) -> String {
         let mut text = String::new();
-        for one in &self.add_ons {
-            let _ =
-                writeln!(text, "  {} runs in {}. As of {}: {}", one.name, one.workload, one.date, one.source);
-        }
         if let Some(forecast) = &self.forecast {
             let _ = write!(text, "\n{}", forecast.table(paint));
         }
@@ -131,17 +104,14 @@ impl CheckView {
         let more = counted(self.not_checked.len(), "more gate");
         let lead = match (self.result, &self.next_command) {
             (Outcome::Refused, None) => "Repair these problems, and check again".to_owned(),
-            (Outcome::Refused, Some(_)) => "Repair these problems, or accept them".to_owned(),
-            _ if self.add_ons.iter().all(add_ons::AddOnView::is_supported) => {
+            (Outcome::Refused, Some(_)) => REPAIR_OR_ACCEPT.to_owned(),
+            _ if self.compatibility.is_supported() => {
                 format!("After `liftlock install`, this checks {more} on the nodes, and asks")
             }
             _ => format!(
                 "Look at the add-ons. After `liftlock install`, this checks {more} on the nodes, and asks"
             ),
         };
-        match &self.next_command {
-            Some(command) => format!("{lead}:\n{}\n", paint.unbreakable(&format!("  {command}"))),
-            None => format!("{lead}.\n"),
-        }
+        next_step(&lead, self.next_command.as_deref(), paint)
     }
 }

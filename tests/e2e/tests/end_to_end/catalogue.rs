@@ -63,7 +63,7 @@ async fn only_versions_approved_in_the_catalogue_are_installed() {
     refused("v1.30.4", &["known-bad", "it loses pods", "v1.30.3 and v1.31.2"]).await;
     let mut operator = fleet.operator().await.unwrap();
     let policy = Some(policy_for_one_worker());
-    let request = MakePlanRequest { to_version: TO.to_string(), policy, conduct: None };
+    let request = MakePlanRequest { to_version: TO.to_string(), policy, ..Default::default() };
     let planned = operator.client.make_plan(request).await.unwrap().into_inner();
     assert_eq!(planned.plan.as_ref().unwrap().to_version, STOP.to_string(), "{planned:?}");
     let apply = ApplyRequest { plan: planned.plan, onward: planned.onward, ..ApplyRequest::default() };

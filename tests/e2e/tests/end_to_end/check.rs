@@ -5,7 +5,7 @@ use liftlock_standin::cluster::Shape;
 use liftlock_standin::objects::Key;
 use serde_json::{Value, json};
 
-use crate::{Printed, fails, run, small_fleet, tree};
+use crate::{Printed, fails, run, run_json, small_fleet, tree};
 
 /// The gates that have not passed, and the forecast's findings.
 fn problems(json: &str) -> (Vec<String>, Value) {
@@ -93,4 +93,37 @@ async fn add_on_that_is_known_to_break_closes_a_gate_and_the_pasted_command_open
     let pasted: Vec<&str> = answer.lines().last().unwrap().split_whitespace().skip(1).collect();
     assert_eq!(pasted, ["apply", "1.33", "--accept", "api-outage,add-on-breaks"]);
     run(&fleet, &[&pasted[..], &["--dry-run"]].concat()).await;
+}
+
+#[tokio::test]
+async fn refused_plan_names_all_problems_once_and_ends_with_a_command_that_passes() {
+    let shape = Shape::new(1, 2);
+    let fleet = crate::fleet_between("v1.32.3".parse().unwrap(), "v1.33.4".parse().unwrap(), shape).await;
+    let spec = json!({"template": {"spec": {"containers": [{"image": "shop/till:1.0.0"}]}}});
+    fleet.cluster.objects.put(&Key::new("deployments", "shop", "till"), json!({"spec": spec}));
+    for (name, node) in [("a", "w1"), ("b", "w2"), ("c", "w2")] {
+        fleet.cluster.add_unmanaged_pod(name, node);
+    }
+    let file = fleet.folder().join("add-ons.toml");
+    let entry = r#"
+        [[add-on]]
+        name = "Till"
+        images = ["shop/till"]
+        source = "https://shop.example"
+        date = 2026-08-01
+        releases = { "1.0" = "1.32", "2.0" = "1.33-" }
+        broken = [{ before = "2.0", kubernetes = "1.33", why = "it crashes", source = "https://shop.example/7" }]
+    "#;
+    std::fs::write(&file, entry).unwrap();
+
+    let refused = fails(&fleet, 3, &["apply", "1.33", "--yes", "--add-ons", file.as_str()]).await;
+    refused.must_contain(&["api-outage: ", "add-on-breaks: Till 1.0.0 fails", "fails (2.0)", "Stops: 1.33."]);
+    assert_eq!(refused.matches("drain-will-halt: ").count(), 1, "{refused}");
+    refused.must_contain(&["default/a", "default/b", "default/c", "During the drains:"]);
+    let pasted: Vec<&str> = refused.lines().last().unwrap().split_whitespace().skip(1).collect();
+    assert_eq!(pasted[4..], ["--delete-unmanaged-pods", "--accept", "api-outage,add-on-breaks"]);
+    let dry_run = [&pasted[..], &["--dry-run"]].concat();
+    run(&fleet, &dry_run).await.must_contain(&["Plan p-", "fails (2.0)"]);
+    let answer = run_json(&fleet, &dry_run).await;
+    assert_eq!(answer["compatibility"]["add_ons"][0]["stops"][0]["support"], "broken");
 }

@@ -94,7 +94,7 @@ fn conversation(nodes: &[v1::NodeEntry], plan: &v1::Plan, replies: &[v1::Reply])
         FromAgent::Answer(v1::Answer { id: 0, outcome, ..v1::Answer::default() }),
     ));
     let request =
-        v1::MakePlanRequest { to_version: TO.to_string(), policy: plan.policy.clone(), conduct: None };
+        v1::MakePlanRequest { to_version: TO.to_string(), policy: plan.policy.clone(), ..Default::default() };
     frames.push(frame(2, &request));
     let prepared = FromAgent::PrepareReport(v1::PrepareReport {
         plan_id: plan_id(),
@@ -178,7 +178,8 @@ async fn fuzz_targets_can_parse_the_files_and_messages_produced_by_an_upgrade() 
     let versions = operator.client.list_versions(v1::ListVersionsRequest {}).await.unwrap().into_inner();
     let gates = operator.client.list_gates(v1::ListGatesRequest::default()).await.unwrap().into_inner();
     let nodes = operator.nodes().await.unwrap();
-    let request = v1::MakePlanRequest { to_version: TO.to_string(), policy: Some(policy()), conduct: None };
+    let request =
+        v1::MakePlanRequest { to_version: TO.to_string(), policy: Some(policy()), ..Default::default() };
     let forecast = operator.client.make_plan(request).await.unwrap().into_inner();
     let _fault = upgrade_until(&fleet, "w1", &Point::KubeadmStarted).await;
     let proposal = operator.client.get_proposal(v1::GetProposalRequest {}).await.unwrap().into_inner();

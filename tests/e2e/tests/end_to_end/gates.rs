@@ -170,7 +170,8 @@ async fn upgrade_is_refused_if_a_node_cannot_run_the_target_version() {
     let refused_by = async |rule: &str, expected: &[&str]| {
         let refused = fails(&fleet, 3, &PLAN).await;
         refused.must_contain(&[&[rule], expected].concat());
-        assert_eq!(refused.lines().count(), 2, "{refused}");
+        let problems = refused.lines().skip(1).take_while(|line| line.starts_with("  "));
+        assert_eq!(problems.count(), 1, "{refused}");
     };
 
     let tree = tree(&fleet, "w1");

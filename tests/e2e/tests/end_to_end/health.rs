@@ -79,6 +79,9 @@ async fn health_check_survives_a_restart_and_can_be_corrected() {
     fails_with(&fleet, 3, &["plan", "-f", "-"], &checking("status.a ="))
         .await
         .must_contain(&["spec.healthChecks[0]", "not valid CEL"]);
+    fails_with(&fleet, 3, &["plan", "-f", "-"], &checking("true").replace("Deployment", "Deploymnet"))
+        .await
+        .must_contain(&["spec.healthChecks[0]", "no kind Deploymnet in apps/v1"]);
     apply_document(&fleet, &checking("status.readyReplicas == 3")).await;
     restart_coordinator(&mut fleet).await;
     until_reason(&fleet, "is false for Deployment default/shop").await;

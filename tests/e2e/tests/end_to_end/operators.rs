@@ -152,7 +152,8 @@ async fn viewer_can_only_read_but_an_operator_can_apply_a_plan() {
 async fn apply_refuses_a_plan_that_was_altered_or_already_applied() {
     let fleet = small_fleet().await;
     let mut operator = fleet.operator().await.unwrap();
-    let request = MakePlanRequest { to_version: TO.to_string(), policy: Some(policy()), conduct: None };
+    let request =
+        MakePlanRequest { to_version: TO.to_string(), policy: Some(policy()), ..Default::default() };
     let plan = operator.client.make_plan(request).await.unwrap().into_inner().plan.unwrap();
     let order = ApplyRequest { plan: Some(plan), ..ApplyRequest::default() };
     let mut altered = order.clone();

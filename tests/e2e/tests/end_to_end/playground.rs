@@ -45,7 +45,7 @@ async fn demo_prints_working_commands_and_cleans_up_on_sigterm() {
     let text = printed();
     let line = text.lines().find(|line| line.starts_with("export ")).unwrap_or_else(|| panic!("{text}"));
     let commands: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("  liftlock ")).collect();
-    let [nodes, plan, apply, _, rollback] = commands[..] else { panic!("{text}") };
+    let [_, nodes, plan, apply, _, rollback, ..] = commands[..] else { panic!("{text}") };
     let liftlock = async |command: &str| shell(&format!("{line}\nliftlock {command}")).await;
 
     let known: Vec<Value> = serde_json::from_str(&liftlock(&format!("{nodes} -o json")).await).unwrap();
@@ -100,7 +100,7 @@ async fn demo_prints_working_commands_and_cleans_up_on_sigterm() {
 }
 
 #[tokio::test]
-async fn installed_playground_needs_no_source_code() {
+async fn installed_playground_runs_the_commands_of_the_readme() {
     let own = scratch::folder().unwrap();
     let own = Utf8Path::from_path(own.path()).unwrap();
     let (screen, temporary) = (own.join("screen"), own.join("tmp"));
@@ -113,7 +113,24 @@ async fn installed_playground_needs_no_source_code() {
     see("the last line", || printed().contains("Ctrl-C in this terminal") || !playground.runs()).await;
     let text = printed();
     let line = text.lines().find(|line| line.starts_with("export ")).unwrap_or_else(|| panic!("{text}"));
-    shell(&format!("{line}\nliftlock nodes")).await.must_contain(&["cp1", "w2", "connected"]);
+    let readme = include_str!("../../../../README.md");
+    for (command, more, expected) in [
+        ("liftlock check 1.36", "", "nothing that prevents this upgrade"),
+        ("liftlock plan 1.36", "--rehearse", "starts on a copy of the data"),
+        ("liftlock apply 1.36", "--yes", "keep their old expiry"),
+        ("liftlock undo", "--yes", "undone: the cluster runs v1.35.3 again"),
+        (
+            "liftlock maintain --runtime 2.1 --system-updates --reboot if-needed --renew-certificates",
+            "--yes",
+            "done: ",
+        ),
+        ("liftlock maintain", "w1 --reboot always --yes", "done: "),
+    ] {
+        assert!(readme.contains(command), "{command}");
+        shell(&format!("{line}\n{command} {more}")).await.must_contain(&[expected]);
+    }
+    let nodes = shell(&format!("{line}\nliftlock nodes -o json")).await;
+    assert_eq!(nodes.matches("containerd://2.1.4").count(), 5, "{nodes}");
     playground.signal(Signal::SIGTERM).unwrap();
     assert_eq!(playground.ended(LIMIT).await.unwrap(), Some(0), "{}", printed());
     assert_eq!(std::fs::read_dir(&temporary).unwrap().count(), 0, "{}", printed());

@@ -19,7 +19,7 @@ pub fn discovery(path: &str) -> Option<Value> {
     let resources: Vec<Value> = SERVED
         .into_iter()
         .filter(|(group, ..)| *group == path)
-        .map(|(_, name, kind, namespaced)| json!({"name": name, "kind": kind, "namespaced": namespaced}))
+        .map(|(_, name, kind, namespaced)| json!({"name": name, "kind": kind, "namespaced": namespaced, "storageVersionHash": name}))
         .collect();
     (!resources.is_empty()).then(|| json!({"kind": "APIResourceList", "resources": resources}))
 }

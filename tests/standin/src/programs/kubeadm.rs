@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use anyhow::{Context as _, Error, Result, bail};
-use liftlock_model::rules::addons;
 use liftlock_model::rules::manifest::{INSTANCE_CONFIG, MANIFESTS, images, of_etcd, setting};
 use liftlock_model::rules::membership::{AUTHORITY, Newcomer, reset};
 use liftlock_model::rules::upgrade::{Cluster, State, upgrade};
+use liftlock_model::rules::{Action, addons};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -88,6 +88,12 @@ fn run(call: &Call) -> Result<()> {
             let mut run = Run::new(call)?;
             let state = state(call, run.api()?, own)?;
             run.carry_out(upgrade(&arguments, &state))?;
+        }
+        ["certs", "renew", "all"] => {
+            let facts = call.node.facts()?;
+            for component in STATIC_PODS.into_iter().chain(["admin"]) {
+                call.node.apply(&facts, &Action::IssueCertificates(component))?;
+            }
         }
         ["join"] => {
             call.point(&Point::KubeadmStarted, 1)?;

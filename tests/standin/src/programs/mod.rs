@@ -12,6 +12,7 @@ mod kubeadm_run;
 mod replace_system;
 mod repositories;
 mod rpm;
+mod sandbox;
 mod systemd;
 mod zypper;
 
@@ -189,9 +190,15 @@ fn become_program(argv: &[String]) -> Result<()> {
     Err(error).with_context(|| format!("cannot become {program}"))
 }
 
-/// Imitates `ctr`, the client of containerd. Supports only the import of images. In these tests, an
-/// image archive is a file that lists the names of images.
+/// Imitates `ctr`, the client of containerd. Supports only the import of images, and a view of their
+/// files. In these tests, an image archive is a file that lists the names of images.
 fn ctr(call: &Call) -> Result<()> {
+    if call.has(&["snapshots"]) {
+        out(
+            serde_json::json!([{"Type": "bind", "Source": call.node.at("/var/lib/containerd"), "Options": []}]),
+        );
+        return Ok(());
+    }
     let ["--namespace", "k8s.io", "images", "import", archive] = call.arguments()[..] else {
         return Err(exit(1, "ctr: no help topic for this stand-in"));
     };

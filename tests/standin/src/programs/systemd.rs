@@ -3,7 +3,10 @@
 use anyhow::Result;
 use camino::Utf8Path;
 
-use super::{Call, err, exit, out};
+use super::replace_system::end_agent;
+use super::{Call, err, exit, out, sandbox};
+use crate::node::write_whole;
+use crate::runtime_package;
 use crate::systemd::{Ask, Transient, UnitState, ask};
 
 pub(super) fn systemctl(call: &Call) -> Result<()> {
@@ -25,6 +28,18 @@ pub(super) fn systemctl(call: &Call) -> Result<()> {
             let active = state.map_or_else(|| "inactive".to_owned(), |state| state.active);
             out(&active);
             if active == "active" { Ok(()) } else { Err(exit(3, "")) }
+        }
+        ["restart", runtime_package::NAME | "containerd.service"] => {
+            runtime_package::restart(&call.node)?;
+            // The stand-in kubelet reports its Node only after a start.
+            send(call, &Ask::Restart(unit("kubelet")), 1)
+        }
+        ["reboot"] => {
+            let boot = call.node.at("/proc/sys/kernel/random/boot_id");
+            write_whole(&boot, &jiff::Timestamp::now().as_nanosecond().to_string())?;
+            // Whoever has started the agent starts it again.
+            end_agent(&call.node)?;
+            send(call, &Ask::Restart(unit("kubelet")), 1)
         }
         ["stop", name] => send(call, &Ask::Stop(unit(name)), 5),
         ["reset-failed", name] => send(call, &Ask::ResetFailed(unit(name)), 1),
@@ -67,6 +82,9 @@ pub(super) fn journalctl(call: &Call) {
 }
 
 pub(super) fn systemd_run(call: &Call) -> Result<()> {
+    if let [.., "sandbox", pipes] = call.arguments()[..] {
+        return sandbox::serve(&call.node, Utf8Path::new(pipes));
+    }
     let mut transient = Transient::default();
     let mut arguments = call.arguments.iter();
     while let Some(argument) = arguments.next() {

@@ -4,9 +4,13 @@
 
 use std::collections::BTreeMap;
 
-use liftlock_proto::image;
-use liftlock_proto::installed::InstalledWorkload;
-use serde::Serialize;
+use liftlock_proto::installed::Installed;
+use liftlock_proto::v1::{InstalledWorkload, ManifestFacts, Support};
+use liftlock_proto::version::KubernetesVersion;
+use liftlock_proto::{image, printable};
+
+use super::{hazards, minors};
+use crate::cluster::Fact;
 
 mod table;
 #[cfg(test)]
@@ -14,6 +18,41 @@ mod tests;
 
 pub use table::Table;
 use table::{Breakage, Entry, Release};
+
+/// Whether what a cluster runs fits an upgrade.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Compatibility {
+    /// The cluster's version and the target.
+    pub versions: (KubernetesVersion, KubernetesVersion),
+    /// The add-ons that the table knows.
+    pub add_ons: Fact<Vec<AddOn>>,
+    /// What may hurt, but closes no gate, as messages.
+    pub warnings: Vec<String>,
+}
+
+impl Compatibility {
+    /// Judges an upgrade from the first of `versions` to the second.
+    pub fn of(
+        table: &Table,
+        installed: &Installed,
+        manifests: &ManifestFacts,
+        versions @ (from, to): (KubernetesVersion, KubernetesVersion),
+    ) -> Self {
+        let stops: Vec<u16> = minors::stops(from, to).map(|stop| stop.minor).collect();
+        let workloads = installed.workloads.as_ref().map_err(String::clone);
+        Self {
+            versions,
+            add_ons: workloads.map(|all| add_ons(table, all, from.minor, &stops)),
+            warnings: hazards::warnings(installed, manifests, from.minor, to.minor),
+        }
+    }
+
+    /// For a cluster that no agent has described. This only warns, so that old agents can still upgrade.
+    pub fn unknown(versions: (KubernetesVersion, KubernetesVersion), why: &str) -> Self {
+        let warning = format!("it is unknown which add-ons the cluster runs. Cause: {why}");
+        Self { versions, add_ons: Ok(Vec::new()), warnings: vec![warning] }
+    }
+}
 
 /// One version of an add-on that the cluster runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,22 +86,8 @@ pub struct AtStop {
     pub first_release: Option<String>,
 }
 
-/// Whether a release supports a minor version of Kubernetes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Support {
-    /// Its makers list the minor.
-    Supported,
-    /// Its makers list other minors.
-    Untested,
-    /// The table lacks the release.
-    Unknown,
-    /// Its makers confirm that it fails.
-    Broken,
-}
-
 /// The add-ons among `workloads`, for an upgrade from the minor `from` through the minors `stops`.
-pub fn add_ons(table: &Table, workloads: &[InstalledWorkload], from: u16, stops: &[u16]) -> Vec<AddOn> {
+fn add_ons(table: &Table, workloads: &[InstalledWorkload], from: u16, stops: &[u16]) -> Vec<AddOn> {
     let of_entry = |entry: &Entry| {
         let versions = entry.versions(workloads).into_iter();
         versions.map(|(version, workload)| entry.judge(version, workload, from, stops)).collect::<Vec<_>>()
@@ -106,9 +131,10 @@ impl Entry {
     }
 
     fn judge(&self, version: &str, workload: &str, from: u16, stops: &[u16]) -> AddOn {
-        let (name, release) = (&self.name, Release::of(version));
+        // The API server takes any text as an image.
+        let (name, release, version) = (&self.name, Release::of(version), printable::line(version));
         let at_stop = |&minor: &u16| {
-            let support = release.map_or(Support::Unknown, |release| self.support(release, minor));
+            let support = release.map_or(Support::Unspecified, |release| self.support(release, minor));
             let first = release.filter(|_| support != Support::Supported).and_then(|release| {
                 let fixes = self.broken.iter().map(|breakage| breakage.before);
                 let later = self.releases.keys().copied().chain(fixes).filter(|other| *other > release);
@@ -123,7 +149,7 @@ impl Entry {
         });
         AddOn {
             name: name.clone(),
-            version: version.to_owned(),
+            version: version.to_string(),
             workload: workload.to_owned(),
             source: self.source.clone(),
             date: self.date.to_string(),
@@ -147,7 +173,7 @@ impl Entry {
         {
             Some((_, minors)) if minors.0.contains(&minor) => Support::Supported,
             Some(_) => Support::Untested,
-            None => Support::Unknown,
+            None => Support::Unspecified,
         }
     }
 }

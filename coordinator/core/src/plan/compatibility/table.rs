@@ -64,6 +64,9 @@ pub(super) struct Minor(pub(super) u16);
 pub(super) struct Minors(pub(super) RangeInclusive<u16>);
 
 impl Table {
+    /// The most bytes of an operator's file.
+    pub const LARGEST_FILE: usize = 4 << 20;
+
     /// The table that comes with Liftlock. A test shows that it can be read.
     pub fn built_in() -> Self {
         toml::from_str(include_str!("add-ons.toml")).unwrap_or_default()
@@ -72,6 +75,9 @@ impl Table {
     /// Adds the entries of an operator's file. Each replaces the entry of the same name. The error
     /// says where the file is invalid.
     pub fn with(mut self, file: &[u8]) -> Result<Self, String> {
+        if file.len() > Self::LARGEST_FILE {
+            return Err(format!("a file of add-ons may have at most {} MiB", Self::LARGEST_FILE >> 20));
+        }
         let text = text_file::decode(file).map_err(|error| error.to_string())?;
         for entry in toml::from_str::<Self>(&text).map_err(toml_error)?.add_ons {
             if entry.images.is_empty() && entry.charts.is_empty() {

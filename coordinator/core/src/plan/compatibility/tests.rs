@@ -1,4 +1,4 @@
-use super::Support::{Broken, Supported, Unknown, Untested};
+use super::Support::{Broken, Supported, Unspecified, Untested};
 use super::*;
 
 const FILE: &str = r#"
@@ -79,7 +79,7 @@ fn each_stop_has_its_support_and_the_first_release_that_has_it() {
         [(Supported, ""), (Untested, "1.1.4"), (Untested, "1.2"), (Broken, "1.2.3"), (Broken, "2.0")];
     assert_eq!(stops("1.1.3"), expected.map(|(support, first)| (support, first.to_owned())));
     for unknown in ["1.3.0", "2.1.0", "latest", ""] {
-        assert!(stops(unknown).iter().all(|(support, _)| *support == Unknown), "{unknown}");
+        assert!(stops(unknown).iter().all(|(support, _)| *support == Unspecified), "{unknown}");
     }
 }
 

@@ -67,7 +67,8 @@ pub(in crate::plan) static DRIFT: Gate = Gate {
     check: GateCheck::Cluster(|situation, cluster| {
         let agents = || situation.to_raise().filter_map(|node| Some((node.name, node.agent()?)));
         let found = agents().filter_map(|(_, agent)| agent.findings.edits.as_ref()?.as_ref().ok());
-        let objects: BTreeSet<&Edit> = found.flatten().filter(|edit| !edit.is_in_a_file()).collect();
+        let objects = found.flatten().filter(|edit| !edit.is_in_a_file());
+        let objects: BTreeSet<Edit> = objects.map(|edit| edit.at(situation.target.minor)).collect();
         let found = agents().filter_map(|(name, agent)| match (&agent.drift, &agent.findings.edits) {
             (Err(why), _) | (_, Some(Err(why))) => {
                 Some(Finding::unknown(&format!("whether manifests were edited on {name}"), why).on(name))
@@ -96,7 +97,7 @@ pub(in crate::plan) static DRIFT: Gate = Gate {
         let foreign = objects.iter().filter(|edit| edit.fate == Fate::LeftAlone);
         let overwritten =
             foreign.filter_map(|owner| overwritten(situation, cluster.kubeadm_config_version, owner));
-        let objects = lost(objects.iter().copied()).map(|lost| {
+        let objects = lost(&objects).map(|lost| {
             Finding::closed(format!(
                 "the upgrade would undo some of your edits of Kubernetes objects. {lost}. Hint: Save your \
                  edits as a manifest on every control plane, in Liftlock's add-on folder for {} (see \

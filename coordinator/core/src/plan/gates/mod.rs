@@ -20,6 +20,7 @@ use crate::lists::{Joined, joined};
 use crate::plan::gates::refusal::Refusal;
 use crate::plan::situation::{Candidate, Situation};
 
+pub mod add_ons;
 mod addons;
 mod admission;
 mod agents;
@@ -314,11 +315,10 @@ pub fn listed() -> impl Iterator<Item = &'static Gate> {
     all().chain(request::ALL.iter().copied()).chain(request::OF_ROLLOUTS)
 }
 
-/// The names of the gates that an `UpgradePlan` can accept. It also serves an undo, maintenance and
-/// `liftlock check`.
+/// The names of the gates that an `UpgradePlan` can accept. It also serves an undo and maintenance.
 pub fn acceptable_names() -> impl Iterator<Item = &'static str> {
-    use Occasion::{Check, Maintenance, Renewal, Undo, Upgrade};
-    acceptable_on(&[Upgrade, Undo, Maintenance, Renewal, Check(Needs::AddOns)])
+    use Occasion::{Maintenance, Renewal, Undo, Upgrade};
+    acceptable_on(&[Upgrade, Undo, Maintenance, Renewal])
 }
 
 /// The names of the gates that an operator can accept on one of these occasions.

@@ -47,7 +47,7 @@ gates! {
         "no Helm release and no last-applied annotation has an API version that the upgrade removes";
     CHART_KUBE_VERSION = "chart-kube-version", Always, [Upgrade, Check(Needs::Manifests)],
         "the `kubeVersion` of every Helm release's chart allows the target version";
-    ADD_ON_BREAKS = "add-on-breaks", Always, [Check(Needs::AddOns)],
+    ADD_ON_BREAKS = "add-on-breaks", Always, [Upgrade, Check(Needs::AddOns)],
         "the upgrade is not known to break an add-on";
     STRATEGY = "strategy", Never, [Upgrade, Undo, Maintenance, Renewal],
         "the strategies fit the other settings, the cluster and the catalogue";

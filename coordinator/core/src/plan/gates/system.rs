@@ -6,6 +6,7 @@ use super::Occasion::{Check, Maintenance, Undo, Upgrade};
 use super::{Acceptable, Finding, Gate, GateCheck, Needs, When};
 use crate::cluster::{Replicas, Workload};
 use crate::lists::listed_if_any;
+use crate::plan::situation::Situation;
 
 /// The last minor version in which kubeadm waits for a ready `CoreDNS` pod. kubeadm waits because
 /// it removes kube-dns next. If no pod becomes ready, kubeadm hangs without output until its
@@ -106,21 +107,36 @@ pub(super) static KUBE_PROXIES: Gate = Gate {
     check: GateCheck::Once(|situation, cluster| {
         let workloads = &cluster.findings.unready_workloads;
         Finding::of("whether kube-proxy is ready and up to date on every node", workloads, |unready| {
-            let proxies = unready.iter().find(|workload| workload.name == "DaemonSet kube-proxy")?;
-            let Replicas { wanted, ready } = proxies.pods;
-            // A missing kube-proxy pod does not matter on nodes that this rollout made unavailable.
-            // These nodes run neither clients nor backends of Services.
-            let away = situation.nodes().filter(|node| node.excused).count();
-            let away = u32::try_from(away).unwrap_or(u32::MAX);
-            (wanted <= MAX_NODES_TO_WAIT_FOR && wanted.saturating_sub(ready) > away).then(|| {
-                let cause = cause(proxies).unwrap_or_default();
-                format!(
-                    "kube-proxy is ready and up to date on only {ready} of {wanted} nodes{cause}. Note: On the \
-                     other nodes, Services may still point to pods that a drain has evicted. Hint: To wait \
-                     for the remaining kube-proxy pods, run `kubectl -n kube-system rollout status \
-                     daemonset kube-proxy`"
-                )
-            })
+            rolling(situation, unready)
+                .or_else(|| starting(situation, &cluster.findings.starting_kube_proxies))
         })
     }),
 };
+
+fn rolling(situation: &Situation<'_>, unready: &[Workload]) -> Option<String> {
+    let proxies = unready.iter().find(|workload| workload.name == "DaemonSet kube-proxy")?;
+    let Replicas { wanted, ready } = proxies.pods;
+    // A missing kube-proxy pod does not matter on nodes that this rollout made unavailable.
+    // These nodes run neither clients nor backends of Services.
+    let away = situation.nodes().filter(|node| node.excused).count();
+    let away = u32::try_from(away).unwrap_or(u32::MAX);
+    (wanted <= MAX_NODES_TO_WAIT_FOR && wanted.saturating_sub(ready) > away).then(|| {
+        let cause = cause(proxies).unwrap_or_default();
+        format!(
+            "kube-proxy is ready and up to date on only {ready} of {wanted} nodes{cause}. Note: On the \
+             other nodes, Services may still point to pods that a drain has evicted. Hint: To wait \
+             for the remaining kube-proxy pods, run `kubectl -n kube-system rollout status \
+             daemonset kube-proxy`"
+        )
+    })
+}
+
+/// kube-proxy has no readiness probe, so its pod is Ready before it follows the Services.
+fn starting(situation: &Situation<'_>, nodes: &[String]) -> Option<String> {
+    let is_away = |name: &String| situation.nodes().any(|node| node.excused && node.name.as_str() == name);
+    Some(format!(
+        "kube-proxy is still starting on {}. Note: Services there may still point to pods that a drain has \
+         evicted. This lasts for at most a minute",
+        listed_if_any(nodes.iter().filter(|name| !is_away(name)))?
+    ))
+}

@@ -461,6 +461,17 @@ fn no_worker_is_upgraded_during_a_rolling_update_of_kube_proxy() {
     assert_eq!(closed(&few, Role::Worker, &accepting(&["kube-proxy-rolling"])), None);
 }
 
+// Invariant: DRAIN-4
+#[test]
+fn no_worker_is_upgraded_while_a_ready_kube_proxy_is_still_starting() {
+    let (mut report, strict) = (cluster_at(30), Policy::default());
+    findings(&mut report).starting_kube_proxies = vec!["cp2".to_owned()];
+    let (gate, found) = closed_before(Role::Worker, &Situation::new(&report, version(31)), &strict).unwrap();
+    assert_eq!(gate, "kube-proxy-rolling");
+    assert!(found.contains("still starting on cp2"), "{found}");
+    assert_eq!(closed(&report, Role::ControlPlane, &strict), None);
+}
+
 #[test]
 fn gate_is_closed_if_all_control_planes_are_in_one_zone() {
     let mut report = cluster_at(30);
@@ -619,7 +630,7 @@ fn unknown_minor_version_is_refused_unless_the_operator_accepts_it() {
 
 fn edit(file: &str, setting: &str, value: &str, fate: Fate, instead: &str) -> Edit {
     let [file, setting, value, instead] = [file, setting, value, instead].map(str::to_owned);
-    Edit { file, setting, value, fate, instead }
+    Edit { file, setting, value, fate, instead, kept_from_minor: None }
 }
 
 // Invariant: ETCD-6
@@ -703,6 +714,18 @@ fn edit_of_kube_proxy_is_reported_only_once_for_three_control_planes() {
             report.agent_mut(name).findings.edits = Some(Ok(vec![edit]));
         }
     });
+}
+
+#[test]
+fn edit_of_kube_proxy_is_kept_only_by_a_kubeadm_that_can_patch_it() {
+    let mut report = cluster_at(36);
+    let lost = edit("DaemonSet kube-system/kube-proxy", "priorityClassName", "own", Fate::Lost, "usual");
+    report.agent_mut("cp1").findings.edits = Some(Ok(vec![Edit { kept_from_minor: Some(37), ..lost }]));
+    let is_closed = |target| {
+        !super::manifests::DRIFT.findings(&Situation::new(&report, target), &Policy::default()).is_empty()
+    };
+    assert!(is_closed("v1.36.99".parse().unwrap()));
+    assert!(!is_closed(version(37)));
 }
 
 #[test]

@@ -7,9 +7,9 @@ use liftlock_proto::plan::Policy;
 use liftlock_proto::v1::ManifestFacts;
 use liftlock_proto::version::KubernetesVersion;
 
-use super::{Finding, Gate, Needs, Occasion, Verdict, listed, removed, stored_manifests};
+use super::{Finding, Gate, Needs, Occasion, Verdict, add_ons, listed, removed, stored_manifests};
 use crate::cluster::{ClusterReport, Fact, RequestedApi};
-use crate::plan::compatibility::AddOn;
+use crate::plan::compatibility::Compatibility;
 use crate::plan::situation::Situation;
 
 /// What the API says about a cluster.
@@ -24,8 +24,8 @@ pub struct Seen {
     pub requested: Fact<Vec<RequestedApi>>,
     /// Helm's releases and kubectl's annotations.
     pub manifests: ManifestFacts,
-    /// The add-ons that the cluster runs.
-    pub add_ons: Fact<Vec<AddOn>>,
+    /// The add-ons that the cluster runs, among other things.
+    pub compatibility: Compatibility,
 }
 
 /// A gate with its verdict and its findings.
@@ -61,10 +61,7 @@ pub(in crate::plan) fn answers(
                 Finding::of("which API versions are in use", &seen.requested, unserved).into_iter().collect()
             }
             Needs::Manifests => in_manifests.iter().find(|(own, _)| own.name == gate.name)?.1.clone(),
-            Needs::AddOns => match &seen.add_ons {
-                Ok(all) => all.iter().filter_map(|one| one.breakage.as_ref()).map(Finding::closed).collect(),
-                Err(why) => vec![Finding::unknown("which add-ons the cluster runs", why)],
-            },
+            Needs::AddOns => add_ons::findings(&seen.compatibility),
         };
         Some(judged(gate, findings, policy))
     };

@@ -142,6 +142,7 @@ fn identical_edits_on_several_nodes_are_listed_once() {
         value: "250".to_owned(),
         fate,
         instead: String::new(),
+        kept_from_minor: None,
     };
     let (kept, lost) = (edit("maxPods", Fate::Kept), edit("--port", Fate::Lost));
     let mut report = report(3, 2, minor(19, 7));
@@ -162,7 +163,7 @@ fn identical_edits_on_several_nodes_are_listed_once() {
 fn change_of_kubelet_config_needs_no_consent_at_any_stop() {
     let [file, setting, value, instead] =
         ["/var/lib/kubelet/config.yaml", "maxPods", "110", "250"].map(str::to_owned);
-    let edit = Edit { file, setting, value, fate: Fate::Replaced, instead };
+    let edit = Edit { file, setting, value, fate: Fate::Replaced, instead, kept_from_minor: None };
     let mut report = report(3, 2, minor(19, 7));
     for name in ["cp1", "cp2", "cp3", "w1", "w2"] {
         report.agent_mut(name).findings.edits = Some(Ok(vec![edit.clone()]));

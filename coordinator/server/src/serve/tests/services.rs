@@ -362,7 +362,8 @@ async fn lease_survives_a_stall_and_a_restart_of_the_coordinator() {
         accepted: vec!["api-outage".to_owned(), "drain-only-node".to_owned()],
         ..v1::Policy::default()
     };
-    let request = v1::MakePlanRequest { to_version: "v1.31.2".into(), policy: Some(policy), conduct: None };
+    let request =
+        v1::MakePlanRequest { to_version: "v1.31.2".into(), policy: Some(policy), ..Default::default() };
     let (answer, _) = answered(&mut agent, operator.make_plan(request)).await;
     let answer = answer.unwrap().into_inner();
     let plan = answer.plan.unwrap_or_else(|| panic!("{:?}", answer.refusals));

@@ -187,7 +187,7 @@ async fn as_user(fleet: &Fleet, channel: Channel, goal: Goal) -> Result<(), Stri
 
     let replacement = Some(Replacement { old: "w1".to_owned(), with: "n1".to_owned() });
     let request = if goal == Goal::Change {
-        MakePlanRequest { to_version: TO.to_string(), policy: Some(policy()), conduct: None }
+        MakePlanRequest { to_version: TO.to_string(), policy: Some(policy()), ..Default::default() }
     } else {
         MakePlanRequest { policy: Some(Policy { replacement, ..policy() }), ..MakePlanRequest::default() }
     };

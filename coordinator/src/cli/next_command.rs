@@ -3,12 +3,17 @@
 use liftlock_view::restoration::quoted;
 
 /// The options that only `check` has, and whether each takes a value.
-const ONLY_OF_CHECK: [(&str, bool); 4] =
-    [("--kubeconfig", true), ("--context", true), ("--add-ons", true), ("--details", false)];
+const ONLY_OF_CHECK: [(&str, bool); 3] = [("--kubeconfig", true), ("--context", true), ("--details", false)];
 
-/// The same check with more options. `words` are this command's arguments.
-pub(super) fn check_again(words: &[String], options: &[String]) -> String {
-    line(words.iter().chain(options).map(String::as_str))
+/// This command's arguments.
+pub(super) fn words() -> Vec<String> {
+    std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect()
+}
+
+/// The same command with more options. It asks before it starts anything, because the operator has not
+/// seen the plan with these options yet.
+pub(super) fn again(words: &[String], options: &[String]) -> String {
+    line(words.iter().chain(options).map(String::as_str).filter(|word| !matches!(*word, "--yes" | "-y")))
 }
 
 /// The upgrade that was checked.
@@ -38,8 +43,9 @@ mod tests {
             .map(String::from);
         assert_eq!(apply(&words), "liftlock apply 1.36 --canary 1");
         assert_eq!(
-            check_again(&words[..4], &["--accept".to_owned(), "a,b".to_owned()]),
+            again(&words[..4], &["--accept".to_owned(), "a,b".to_owned()]),
             "liftlock check 1.36 --kubeconfig 'my file' --accept a,b"
         );
+        assert_eq!(again(&["apply", "-y", "1.36", "--yes"].map(String::from), &[]), "liftlock apply 1.36");
     }
 }

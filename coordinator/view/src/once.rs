@@ -6,6 +6,15 @@ use liftlock_core::lists::listed_if_any;
 use liftlock_proto::message::{parts, split_summary, with_note};
 
 use crate::forecast::FindingView;
+use crate::paint::{Paint, Tone};
+
+/// A heading with its indented lines; empty if there are no lines.
+pub(super) fn section(tone: Tone, heading: &str, lines: &[String], paint: Paint) -> String {
+    if lines.is_empty() {
+        return String::new();
+    }
+    format!("{}\n  {}\n", paint.paint(tone, &format!("{heading}:")), lines.join("\n  "))
+}
 
 fn is_advice(part: &str) -> bool {
     part.starts_with("Hint: ") || part.starts_with("Note: ")
