@@ -49,7 +49,16 @@ install_tools() {
         # The tests start their own etcd too.
         service etcd stop || true
     fi
-    command -v cargo-deny >/dev/null || cargo install --quiet --debug --locked cargo-deny@0.20.2
+    install_cargo_deny
+}
+
+install_cargo_deny() { command -v cargo-deny >/dev/null || cargo install --quiet --debug --locked cargo-deny@0.20.2; }
+
+# linter PROGRAM ARGUMENT...: runs a program from conda-forge
+linter() {
+    local folder=$cache/liftlock-linters/$1
+    [ -x "$folder/bin/$1" ] || micromamba create --yes --quiet --prefix "$folder" --channel conda-forge "$1"
+    "$folder/bin/$1" "${@:2}"
 }
 
 # forget_own_crates PROFILE: cargo tells an edited file by its time. So without this, it could take

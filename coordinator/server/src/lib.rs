@@ -9,6 +9,7 @@
 //! | `notify` | sends the notifications that `liftlock_core::notice` chooses |
 
 mod blocking;
+pub mod download;
 mod https;
 pub mod notify;
 pub mod page;

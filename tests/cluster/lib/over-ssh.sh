@@ -19,6 +19,11 @@ ends_with() {
   [[ $status == "$1" && $said == *"$2"* ]] || die "${*:3}: expected the exit status $1 and \"$2\", but got $status"
 }
 
+# answered COMMAND: runs the command on a terminal, and answers its question with yes
+answered() { echo y | alice script --quiet --return --command "$1" /dev/null; }
+
+has_package() { on "$1" dpkg-query --status liftlock-agent > /dev/null 2>&1; }
+
 # shellcheck disable=SC2016 # the shell on the node expands this
 sshd_start() {
   on "$1" useradd --create-home --password '*' ubuntu
@@ -29,12 +34,17 @@ sshd_start() {
   echo "$(named "$1"),$(node_address "$1") $(on "$1" cat /etc/ssh/ssh_host_ed25519_key.pub)" | as_alice tee --append /home/alice/.ssh/known_hosts
 }
 
-operator_start() {
-  machine operator
-  on operator mkdir /srv/liftlock
+# operator_equip: gives the operator's machine Liftlock and its packages. Scenarios may replace this function.
+operator_equip() {
   docker cp "$(artifact COORDINATOR_DEB 'target/debian/liftlock_*_amd64.deb')" "${PREFIX}operator:/srv/liftlock/"
   docker cp "$(artifact AGENT_DEB 'target/debian/liftlock-agent_*_amd64.deb')" "${PREFIX}operator:/srv/liftlock/"
   on operator sh -c 'apt-get install --yes /srv/liftlock/liftlock_*.deb'
+}
+
+operator_start() {
+  machine operator
+  on operator mkdir /srv/liftlock
+  operator_equip
   on operator useradd --create-home alice
   as_alice mkdir /home/alice/.ssh /home/alice/.kube
   as_alice ssh-keygen -q -t rsa -N '' -f "$KEY"

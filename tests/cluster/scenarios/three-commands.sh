@@ -3,8 +3,6 @@
 ABOUT="the nodes have only sshd: check, install and apply, as in the README; also an install that is killed, a node that is away, and uninstall"
 CONTROL_PLANES=3 WORKERS=2 SIGNED=yes SLOW_APPS=yes MUST_ANSWER=(pair single)
 
-has_package() { on "$1" dpkg-query --status liftlock-agent > /dev/null 2>&1; }
-
 before() {
   ends_with 0 "nothing that prevents" liftlock check "${TO%.*}"
 
@@ -34,9 +32,6 @@ before() {
   ends_with 0 "connected to 5 agents" answered "liftlock install --ssh ubuntu --sign $KEY"
   echo $((SECONDS - began)) > "$STATE/install-s"
 }
-
-# answered COMMAND: runs the command on a terminal, and answers its question with yes
-answered() { echo y | alice script --quiet --return --command "$1" /dev/null; }
 
 shown() { liftlock plan "${TO%.*}"; }
 begun() { answered "liftlock apply ${TO%.*}"; }

@@ -1,7 +1,6 @@
 //! The part of `liftlock install` that concerns the agents.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::time::Duration;
 
 use liftlock_proto::name::NodeName;
@@ -11,6 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::machines::{Machine, Node};
 use super::packages::{Packages, sha256};
 use super::signers::Wanted;
+use super::source::Listed;
 use super::ssh::Ssh;
 use crate::cli::connect::Client;
 use crate::cli::error::CliError;
@@ -30,7 +30,7 @@ const PAUSE: Duration = Duration::from_millis(300);
 pub(super) struct Work<'a> {
     pub(super) node: &'a Node,
     machine: &'a Machine,
-    package: Option<&'a Path>,
+    pub(super) package: Option<&'a Listed>,
     /// The changes of the signing keys, in words.
     keys: Vec<String>,
 }
@@ -56,7 +56,7 @@ impl<'a> Work<'a> {
 
     /// The work in words; empty if nothing is missing.
     pub(super) fn described(&self) -> String {
-        let package = self.package.map(|file| format!("install {}", file.display()));
+        let package = self.package.map(|file| format!("install {}", file.place));
         let start = match (self.enrols(), self.restarts()) {
             (true, _) => Some(format!("enrol as {}", self.node.role)),
             (false, restarts) => restarts.then(|| "restart the agent".to_owned()),

@@ -7,6 +7,7 @@ use serde::Deserialize;
 
 use super::machines::{Machine, Site};
 use super::packages::Packages;
+use super::source::Listed;
 use crate::cli::connect::{Client, ConnectOptions};
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
@@ -94,19 +95,29 @@ impl<'a> Coordinator<'a> {
         })
     }
 
-    /// What will be done, in words. Fails if the package is missing.
-    pub(super) fn work(&self, packages: &Packages, login: &Login) -> Result<Option<String>, CliError> {
-        let Self::On(machine) = self else { return Ok(None) };
-        let mut work = Vec::new();
-        if !machine.state.has_coordinator {
-            let file = packages.file(PACKAGE, &machine.state).map_err(CliError::Usage)?;
-            work.push(format!("install {}", file.display()));
-        }
+    /// The machine that needs the coordinator's package, if one does.
+    pub(super) fn bare_machine(&self) -> Option<&Machine> {
+        let Self::On(machine) = self else { return None };
+        Some(*machine).filter(|machine| !machine.state.has_coordinator)
+    }
+
+    /// The package that will be installed. Fails if it is missing.
+    pub(super) fn package<'p>(&self, packages: &'p Packages) -> Result<Option<&'p Listed>, CliError> {
+        self.bare_machine()
+            .map(|machine| packages.file(PACKAGE, &machine.state))
+            .transpose()
+            .map_err(CliError::Usage)
+    }
+
+    /// What will be done, in words.
+    pub(super) fn work(&self, package: Option<&Listed>, login: &Login) -> Option<String> {
+        let Self::On(machine) = self else { return None };
+        let mut work = Vec::from_iter(package.map(|file| format!("install {}", file.place)));
         if !machine.state.runs_coordinator || login.name.is_some() {
             work.push(format!("start it at {}", login.name.as_ref().unwrap_or(&machine.address)));
         }
         work.push(format!("log you in as {}", login.operator));
-        Ok(Some(format!("coordinator on {}: {}", machine.host, work.join(", "))))
+        Some(format!("coordinator on {}: {}", machine.host, work.join(", ")))
     }
 
     /// Does the [`Self::work`]. Returns a connection, and the nodes that the coordinator knows.

@@ -10,6 +10,7 @@ mod machines;
 mod nodes_file;
 mod packages;
 mod signers;
+mod source;
 mod ssh;
 mod state;
 pub(super) mod uninstall;
@@ -39,6 +40,7 @@ use coordinator::{Coordinator, Login};
 use machines::{MachineArgs, Site};
 use packages::Packages;
 use signers::{Signers, Wanted};
+use source::SourceArgs;
 
 /// How many machines are worked on at once. By default, a jump host's sshd starts to drop
 /// connections when 10 are logging in.
@@ -60,10 +62,8 @@ pub struct InstallArgs {
     /// Remove signing keys from the agents: all in a file, or one by its fingerprint (SHA256:…). Repeatable.
     #[arg(long, value_name = "KEY")]
     remove_key: Vec<String>,
-    /// The folder with Liftlock's .deb and .rpm files [default: the current folder, and its
-    /// target/debian and target/rpm].
-    #[arg(long, value_name = "DIR")]
-    packages: Option<PathBuf>,
+    #[command(flatten)]
+    source: SourceArgs,
     /// DNS name or IP address at which you and the agents reach a new coordinator [default: its
     /// machine's address].
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
@@ -84,7 +84,7 @@ pub(crate) async fn run(context: &CliContext, args: InstallArgs) -> Result<Exit,
         key.check().await?;
     }
     let (mut keys, login) = (args.keys(own_key.as_ref())?, args.login()?);
-    let packages = Packages::find(args.packages.as_deref())?;
+    let source = args.source.source(options.own_folder.as_deref())?;
     args.confirm.check()?;
 
     let site = args.machines.survey().await?;
@@ -92,6 +92,13 @@ pub(crate) async fn run(context: &CliContext, args: InstallArgs) -> Result<Exit,
     keys.inherited =
         enrolled.find_map(|machine| Signers::of(&machine.state.configuration)).unwrap_or_default();
     let coordinator = Coordinator::find(options, &site).await?;
+    let mut agents = site.nodes.iter().flat_map(|node| &node.machine);
+    // A change of keys must also work while the release's server is away.
+    let packages = if coordinator.bare_machine().is_some() || agents.any(|machine| !machine.state.has_agent) {
+        Packages::of(source).await.map_err(CliError::Failed)?
+    } else {
+        Packages::default()
+    };
     let (mut work, mut failures) = (Vec::new(), Failures::new());
     for node in &site.nodes {
         match Work::of(node, &packages, &keys) {
@@ -102,7 +109,12 @@ pub(crate) async fn run(context: &CliContext, args: InstallArgs) -> Result<Exit,
     let known_key = options.stored().own_key().filter(|_| matches!(coordinator, Coordinator::Known(..)));
     let new_key =
         own_key.as_ref().filter(|key| known_key.is_none_or(|known| known.fingerprint != key.fingerprint));
-    let mut lines = Vec::from_iter(coordinator.work(&packages, &login)?);
+    let package = coordinator.package(&packages)?;
+    // A damaged package must fail before any machine changes.
+    for file in package.into_iter().chain(work.iter().filter_map(|work| work.package)) {
+        packages.verified(file).await.map_err(CliError::Failed)?;
+    }
+    let mut lines = Vec::from_iter(coordinator.work(package, &login));
     lines.extend(
         new_key.map(|key| format!("you: log in and sign with the key {} from now on", key.fingerprint)),
     );

@@ -1,53 +1,39 @@
-//! Finds the package files on the operator's machine, and installs them on other machines.
+//! Chooses the package file for each machine, verifies it, and installs it.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use liftlock_identity::files;
 use sha2::{Digest as _, Sha256};
 
 use super::machines::Machine;
+use super::source::{Listed, Place, Source};
 use super::ssh::Ssh;
 use super::state::State;
-use crate::cli::error::CliError;
-
-/// Where the packages are, if the operator names no folder. `deploy/package` writes to `target`.
-const FOLDERS: [&str; 3] = [".", "target/debian", "target/rpm"];
 
 /// No package of Liftlock comes near this size, in bytes.
-const LARGEST: u64 = 512 << 20;
+const LARGEST: usize = 512 << 20;
 
 /// A package's bytes, and their SHA-256.
 type Content = Rc<(Vec<u8>, String)>;
 
 /// The files that may be packages.
+#[derive(Default)]
 pub(super) struct Packages {
-    files: Vec<PathBuf>,
-    /// The folders that were searched, for messages.
+    files: Vec<Listed>,
+    /// The places that were searched, for messages.
     place: String,
-    /// Each file that was sent. Thousands of nodes share its content.
-    read: RefCell<BTreeMap<PathBuf, Content>>,
+    /// Each file that was verified. Thousands of nodes share its content.
+    read: RefCell<BTreeMap<Place, Content>>,
 }
 
 impl Packages {
-    pub(super) fn find(folder: Option<&Path>) -> Result<Self, CliError> {
-        let (files, place) = match folder {
-            Some(folder) => (files::entries(folder)?, folder.display().to_string()),
-            None => (
-                FOLDERS
-                    .iter()
-                    .flat_map(|folder| files::entries(Path::new(folder)).unwrap_or_default())
-                    .collect(),
-                "the current folder".to_owned(),
-            ),
-        };
-        Ok(Self { files, place, read: RefCell::default() })
+    pub(super) async fn of(source: Source) -> Result<Self, String> {
+        Ok(Self { files: source.list().await?, place: source.name, read: RefCell::default() })
     }
 
     /// The file of `package` for a machine. If there are several versions, it takes this program's.
-    pub(super) fn file(&self, package: &str, state: &State) -> Result<&Path, String> {
+    pub(super) fn file(&self, package: &str, state: &State) -> Result<&Listed, String> {
         let State { format, architecture, .. } = state;
         let (start, end) = match (format.as_str(), architecture.as_str()) {
             ("deb", "x86_64") => (format!("{package}_"), "_amd64.deb".to_owned()),
@@ -61,18 +47,18 @@ impl Packages {
                     .to_owned());
             }
         };
-        let version = |file: &PathBuf| {
-            let version = file.file_name()?.to_str()?.strip_prefix(&start)?.strip_suffix(&end)?;
+        let version = |file: &Listed| {
+            let version = file.name.strip_prefix(&start)?.strip_suffix(&end)?;
             version.starts_with(|c: char| c.is_ascii_digit()).then(|| version.to_owned())
         };
-        let found: BTreeMap<String, &PathBuf> =
+        let found: BTreeMap<String, &Listed> =
             self.files.iter().filter_map(|file| Some((version(file)?, file))).collect();
         let own =
             found.iter().find(|(version, _)| version.starts_with(&format!("{}-", liftlock_proto::VERSION)));
         match own.or(found.first_key_value().filter(|_| found.len() == 1)) {
             Some((_, file)) => Ok(file),
             None => Err(format!(
-                "{} has {} file {start}VERSION{end}. Hint: Name the folder of the packages with --packages DIR",
+                "{} has {} file {start}VERSION{end}. Hint: Name the folder or the address of the packages with --packages",
                 self.place,
                 if found.is_empty() { "no" } else { "more than one" }
             )),
@@ -87,19 +73,29 @@ impl Packages {
         package: &str,
     ) -> Result<Vec<u8>, String> {
         let file = self.file(package, &machine.state)?;
-        let content = self.content(file)?;
+        let content = self.verified(file).await?;
         let answer = ssh.run(&machine.host, &["package", package, &content.1], &content.0).await;
-        let answer = answer.map_err(|why| format!("cannot install {}. Cause: {why}", file.display()))?;
+        let answer = answer.map_err(|why| format!("cannot install {}. Cause: {why}", file.place))?;
         Ok(State::parse(&answer).configuration)
     }
 
-    fn content(&self, file: &Path) -> Result<Content, String> {
-        if let Some(known) = self.read.borrow().get(file) {
+    /// Reads a file once, and fails unless it has its listed checksum.
+    pub(super) async fn verified(
+        &self,
+        Listed { place, sha256: listed, .. }: &Listed,
+    ) -> Result<Content, String> {
+        if let Some(known) = self.read.borrow().get(place) {
             return Ok(Rc::clone(known));
         }
-        let bytes = files::first_bytes(file, LARGEST).map_err(|error| error.to_string())?.unwrap_or_default();
+        let bytes = place.read(LARGEST).await?;
         let digest = sha256(&bytes);
-        Ok(Rc::clone(self.read.borrow_mut().entry(file.to_owned()).or_insert(Rc::new((bytes, digest)))))
+        if listed.as_ref().is_some_and(|listed| *listed != digest) {
+            return Err(format!(
+                "{place} is damaged or was changed. Cause: its checksum is not the one in SHA256SUMS. Hint: Get the \
+                 packages again from their makers"
+            ));
+        }
+        Ok(Rc::clone(self.read.borrow_mut().entry(place.clone()).or_insert(Rc::new((bytes, digest)))))
     }
 }
 
@@ -121,7 +117,9 @@ mod tests {
             "liftlock-7.0-1.x86_64.rpm",
         ];
         let packages = Packages {
-            files: files.map(PathBuf::from).into(),
+            files: files
+                .map(|name| Listed { name: name.to_owned(), place: Place::Local(name.into()), sha256: None })
+                .into(),
             place: "here".to_owned(),
             read: RefCell::default(),
         };
@@ -131,11 +129,24 @@ mod tests {
                 architecture: architecture.to_owned(),
                 ..State::default()
             };
-            packages.file(package, &state).map_or_else(|why| why, |file| file.display().to_string())
+            packages.file(package, &state).map_or_else(|why| why, |file| file.name.clone())
         };
         assert_eq!(file("liftlock-agent", "deb", "x86_64"), files[0]);
         assert_eq!(file("liftlock", "rpm", "x86_64"), files[4]);
         assert!(file("liftlock-agent", "deb", "aarch64").starts_with("here has more than one file"));
         assert!(file("liftlock", "deb", "x86_64").starts_with("here has no file liftlock_VERSION_amd64.deb"));
+    }
+
+    #[tokio::test]
+    async fn file_with_another_checksum_is_refused() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let listed = |content| Listed {
+            name: String::new(),
+            place: Place::Local(file.path().into()),
+            sha256: Some(sha256(content)),
+        };
+        let packages = Packages::default();
+        assert!(packages.verified(&listed(b"more")).await.unwrap_err().contains("is damaged or was changed"));
+        packages.verified(&listed(b"")).await.unwrap();
     }
 }

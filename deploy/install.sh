@@ -1,0 +1,65 @@
+#!/bin/sh
+# Installs the program `liftlock` for this user, after it has verified the download. Needs curl and
+# OpenSSH 8.1. LIFTLOCK_BIN names another folder than ~/.local/bin, and LIFTLOCK_MIRROR the address
+# of a copy of the release.
+set -eu
+
+# deploy/release fills these in.
+ADDRESS='@ADDRESS@'
+KEY='@KEY@'
+VERSION='@VERSION@'
+
+fail() {
+    echo "install.sh: $*" >&2
+    exit 1
+}
+
+# Some object stores read a plus sign as a space.
+fetch() {
+    curl --fail --silent --show-error --location --output "$1" "$address/$(echo "$1" | sed 's/+/%2B/g')" ||
+        fail "cannot download $address/$1"
+}
+
+main() {
+    address=${LIFTLOCK_MIRROR:-$ADDRESS}
+    for program in curl ssh-keygen tar; do
+        command -v "$program" > /dev/null || fail "this machine has no $program. Hint: Install it"
+    done
+    archive=liftlock-$VERSION-$(uname -s | tr '[:upper:]' '[:lower:]')-$(uname -m | sed s/arm64/aarch64/).tar.gz
+    folder=${LIFTLOCK_BIN:-$HOME/.local/bin}
+    settings=${XDG_CONFIG_HOME:-$HOME/.config}/liftlock
+    mkdir -p "$folder" "$settings"
+    chmod 700 "$settings"
+    folder=$(cd "$folder" && pwd)
+    # Beside the program, so that a rename replaces it in one step.
+    work=$(mktemp -d "$folder/.liftlock.XXXXXX")
+    trap 'rm -rf "$work"' EXIT
+    trap 'exit 1' HUP INT TERM
+    cd "$work"
+
+    fetch SHA256SUMS
+    fetch SHA256SUMS.sig
+    echo "release $KEY" > signers
+    ssh-keygen -Y verify -f signers -I release -n liftlock-release -s SHA256SUMS.sig < SHA256SUMS > /dev/null ||
+        fail "$address/SHA256SUMS lacks a valid signature of the release's key. Nothing was installed"
+    listed=$(awk -v name="$archive" '$2 == name { print $1 }' SHA256SUMS)
+    [ -n "$listed" ] || fail "the release has no $archive, so it has no program for this machine"
+    fetch "$archive"
+    found=$(sha256sum "$archive" 2> /dev/null || shasum -a 256 "$archive")
+    [ "${found%% *}" = "$listed" ] || fail "$address/$archive is damaged or was changed. Nothing was installed"
+
+    tar -xzf "$archive" liftlock
+    ./liftlock --version > /dev/null || fail "the program does not run on this machine. Nothing was installed"
+    # `liftlock install` takes the packages for the nodes from the same place.
+    printf "address = '%s'\nkey = '%s'\n" "$address" "$KEY" > "$settings/release.toml.new"
+    mv "$settings/release.toml.new" "$settings/release.toml"
+    mv liftlock "$folder/liftlock"
+    echo "Installed $folder/liftlock $VERSION."
+    case :$PATH: in
+        *":$folder:"*) ;;
+        *) echo "Add its folder to your PATH: export PATH=\"$folder:\$PATH\"" ;;
+    esac
+}
+
+# A shell runs nothing of a script whose download has broken off before this line.
+main

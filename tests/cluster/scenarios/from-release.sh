@@ -1,0 +1,55 @@
+# shellcheck shell=bash disable=SC2034
+. "$HERE/lib/over-ssh.sh"
+. "$HERE/lib/published.sh"
+ABOUT="an operator without Rust or this repository follows the tutorial, from the release's address to a signed upgrade and its undo. A changed package is refused before any node changes"
+WORKERS=2 SIGNED=yes UNDONE=yes
+ADDRESS=http://$(node_host repository)
+
+alice() { as_alice env --chdir /home/alice PATH=/home/alice/.local/bin:/usr/bin:/bin "$@"; }
+
+# The other files of deploy/package are beside the Debian package, or beside its folder.
+operator_equip() {
+  local folder
+  folder=$(dirname "$(artifact COORDINATOR_DEB 'target/debian/liftlock_*_amd64.deb')")
+  rm -rf "$STATE/release"
+  if [ "${folder##*/}" = debian ]; then
+    publish "$ADDRESS" "$STATE/release" "$folder"/../{debian,rpm,archives,sbom}/liftlock*
+  else
+    publish "$ADDRESS" "$STATE/release" "$folder"/liftlock*
+  fi
+  container repository --volume "$STATE/release:/srv/release:ro" --entrypoint python3 "$NODE_IMAGE" -m http.server --directory /srv/release 80
+  within 60 "the release's server" on operator curl --fail "$ADDRESS/SHA256SUMS"
+}
+
+changed_package_is_refused() {
+  local node package=("$STATE"/release/liftlock-agent_*_amd64.deb)
+  echo >> "${package[0]}"
+  ends_with 1 "is damaged or was changed" install_ --sign "$KEY" --yes
+  truncate --size -1 "${package[0]}"
+  for node in $(nodes); do lacks liftlock on "$node" dpkg-query --show || die "$node has got a package"; done
+}
+
+before() {
+  local began=$SECONDS
+  alice sh -c "curl -fsSL $ADDRESS/install.sh | sh"
+  ends_with 3 "--accept api-outage" liftlock check "${TO%.*}"
+  echo $((SECONDS - began)) > "$LOGS/answer-seconds"
+  ends_with 0 "nothing that prevents" liftlock check "${TO%.*}" --accept api-outage
+  changed_package_is_refused
+  ends_with 0 "connected to 3 agents" answered "liftlock install --ssh ubuntu --sign $KEY"
+}
+
+shown() { liftlock plan "${TO%.*}" --accept api-outage; }
+begun() { answered "liftlock apply ${TO%.*} --accept api-outage --plain"; }
+
+after() {
+  check_raised "$TO" || die "the cluster does not run $TO"
+  answered "liftlock undo --accept api-outage --plain"
+}
+
+proof() {
+  (($(< "$LOGS/answer-seconds") <= 60)) || echo "the first answer of check took $(< "$LOGS/answer-seconds") s"
+  holds 'any(.[]; .kind == "plan-signed" and .operator == "alice")' < "$LOGS/history.json" || echo "alice has not signed the plan"
+}
+
+figures() { jq '{first_answer_s: .}' "$LOGS/answer-seconds"; }
