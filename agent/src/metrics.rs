@@ -1,4 +1,4 @@
-//! The agent's metrics. docs/monitoring.md explains them.
+//! The agent's metrics. docs/guides/monitoring.md explains them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

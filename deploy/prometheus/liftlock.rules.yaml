@@ -1,6 +1,6 @@
-# Alert rules for Liftlock. Add this file to `rule_files` in prometheus.yml. docs/monitoring.md
-# explains the metrics, and how Prometheus finds the coordinator and the agents. Alerts with the
-# label component="liftlock" never delay an upgrade.
+# Alert rules for Liftlock. Add this file to `rule_files` in prometheus.yml.
+# docs/guides/monitoring.md explains the metrics, and how Prometheus finds the coordinator and the
+# agents. Alerts with the label component="liftlock" never delay an upgrade.
 groups:
 - name: liftlock
   rules:

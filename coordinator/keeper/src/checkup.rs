@@ -111,7 +111,7 @@ impl Keeper {
                 first_few(&unsigned)
             ),
             "on each listed node, add the operators' keys under [signing] in /etc/liftlock/agent.toml (see \
-             docs/signing.md)",
+             docs/guides/signing.md)",
         ))
     }
 
@@ -149,7 +149,7 @@ fn check_etcd(store: &EtcdStore) -> Check {
         NAME,
         "the coordinators' etcd also stores a Kubernetes cluster. If an upgrade breaks that etcd, no \
          coordinator can roll it back",
-        "move the coordinators to an etcd of their own (see docs/high-availability.md)",
+        "move the coordinators to an etcd of their own (see docs/guides/high-availability.md)",
     )
 }
 

@@ -181,7 +181,7 @@ impl State {
                     format!(
                         "the hooks in `spec.hooks.{field}` would never run, because this plan has no worker \
                          pools. Hint: Use `beforeNode` or `afterNode` instead. Hint: Or define pools in \
-                         `spec.workers` (docs/workers.md)"
+                         `spec.workers` (docs/guides/workers.md)"
                     ),
                 ));
             }

@@ -103,7 +103,7 @@ pub struct RoleDurationView {
     /// The number of leases from which the median was computed.
     pub leases: u32,
     /// The kind of work that was measured, such as `join`. Omitted if the nodes were upgraded in
-    /// place. docs/json.md explains each kind.
+    /// place. docs/reference/json.md explains each kind.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub part: Option<String>,
 }

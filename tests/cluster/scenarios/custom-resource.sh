@@ -2,7 +2,7 @@
 ABOUT="the plan is an UpgradePlan in the cluster: kubectl creates it, waits for its condition, and shows why other plans are refused"
 MANIFESTS=/usr/share/doc/liftlock/kubernetes
 
-# Runs the commands from docs/objects.md, except that kubectl runs on cp1.
+# Runs the commands from docs/guides/objects.md, except that kubectl runs on cp1.
 before() {
   local manifest
   for manifest in upgradeplans rbac; do on coordinator cat "$MANIFESTS/$manifest.yaml" | kubectl_ apply -f -; done

@@ -2,7 +2,7 @@
 ABOUT="hooks run on the coordinator, on the nodes and over HTTP: a hook that fails blocks the upgrade until it succeeds, and other hooks run before and after each node"
 SEEN=/srv/hooks/seen SIGNED=yes
 
-# The configuration of docs/hooks.md.
+# The configuration of docs/guides/hooks.md.
 before() {
   local node status=0
   program coordinator gate 'id --user --name > /srv/hooks/user

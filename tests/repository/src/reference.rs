@@ -1,5 +1,5 @@
-//! Generates docs/reference.md from the code. The page lists subcommands, options, gates, exit
-//! codes and settings.
+//! Generates docs/reference/commands.md from the code. The page lists subcommands, options, gates,
+//! exit codes and settings.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -14,9 +14,9 @@ use liftlock_core::plan::gates::{self, Acceptable, When};
 const SHARED: [&str; 5] = ["output", "coordinator", "identity", "color", "log_format"];
 
 const INTRODUCTION: &str = "\
-# Reference
+# Commands, gates and settings
 
-This page is generated from the code. [Using `liftlock`](cli.md) explains how to do the usual tasks.
+This page is generated from the code. The [guides](../guides/cli.md) explain the usual tasks.
 
 - [`liftlock`](#liftlock), [exit codes](#exit-codes), [environment](#environment), [files](#files)
 - [Gates](#gates)
@@ -57,7 +57,7 @@ const SHORT_ROW: usize = 80;
 /// The rows of the options that the page has described, each with the subcommand that has the row.
 type Described = BTreeMap<String, String>;
 
-/// Returns the whole text of docs/reference.md.
+/// Returns the whole text of docs/reference/commands.md.
 pub fn reference() -> String {
     let mut page = INTRODUCTION.to_owned();
     program(&mut page, liftlock::cli::command());

@@ -10,13 +10,13 @@ use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_repository::{crates, top};
 use toml::{Table, Value};
 
-/// Adds every Rust file below a folder to `found`.
-fn sources(folder: &Utf8Path, found: &mut Vec<Utf8PathBuf>) {
+/// Adds every file with this extension below a folder to `found`.
+fn files_below(folder: &Utf8Path, extension: &str, found: &mut Vec<Utf8PathBuf>) {
     for entry in folder.read_dir_utf8().unwrap() {
         let path = entry.unwrap().into_path();
         if path.is_dir() {
-            sources(&path, found);
-        } else if path.extension() == Some("rs") {
+            files_below(&path, extension, found);
+        } else if path.extension() == Some(extension) {
             found.push(path);
         }
     }
@@ -26,7 +26,7 @@ fn sources(folder: &Utf8Path, found: &mut Vec<Utf8PathBuf>) {
 fn ids_in_tests() -> BTreeSet<String> {
     let mut files = Vec::new();
     for package in ["proto", "coordinator", "agent", "tests"] {
-        sources(&top().join(package), &mut files);
+        files_below(&top().join(package), "rs", &mut files);
     }
     let texts = files.iter().map(|file| fs::read_to_string(file).unwrap());
     let comments = texts.flat_map(|text| {
@@ -38,7 +38,7 @@ fn ids_in_tests() -> BTreeSet<String> {
 
 #[test]
 fn every_invariant_has_a_test() {
-    let text = fs::read_to_string(top().join("docs/invariants.md")).unwrap();
+    let text = fs::read_to_string(top().join("docs/internals/invariants.md")).unwrap();
     let rows = text.lines().filter_map(|line| line.strip_prefix("| ")?.split_once(" | "));
     let ids: BTreeSet<String> = rows.map(|(id, _)| id.to_owned()).filter(|id| id.contains('-')).collect();
     assert!(ids.len() > 100, "only {} invariants were read", ids.len());
@@ -47,18 +47,19 @@ fn every_invariant_has_a_test() {
 
 #[test]
 fn reference_page_is_up_to_date() {
-    let page = fs::read_to_string(top().join("docs/reference.md")).unwrap();
-    let update = "run `cargo run -p liftlock-repository > docs/reference.md`";
-    assert!(page == liftlock_repository::reference(), "docs/reference.md is outdated: {update}");
+    let page = fs::read_to_string(top().join("docs/reference/commands.md")).unwrap();
+    let update = "run `cargo run -p liftlock-repository > docs/reference/commands.md`";
+    assert!(page == liftlock_repository::reference(), "docs/reference/commands.md is outdated: {update}");
 }
 
 /// Table rows and code blocks may be longer, because they cannot be wrapped.
 #[test]
 fn pages_wrap_at_100_columns() {
-    let docs = top().join("docs").read_dir_utf8().unwrap().map(|entry| entry.unwrap().into_path());
+    let mut docs = Vec::new();
+    files_below(&top().join("docs"), "md", &mut docs);
     let others = ["README.md", "ARCHITECTURE.md", "SECURITY.md", "CHANGELOG.md", "CONTRIBUTING.md"]
         .map(|name| top().join(name));
-    for page in docs.filter(|path| path.extension() == Some("md")).chain(others) {
+    for page in docs.into_iter().chain(others) {
         let text = fs::read_to_string(&page).unwrap();
         for line in text.split("```").step_by(2).flat_map(str::lines) {
             assert!(line.chars().count() <= 100 || line.trim_start().starts_with('|'), "{page}: {line}");

@@ -1,5 +1,5 @@
 //! Add-ons are manifests on the control planes, with one folder for each version. They are applied
-//! after the last control plane is upgraded (docs/addons.md).
+//! after the last control plane is upgraded (docs/guides/addons.md).
 //!
 //! The coordinator sends only a version and a digest, never a manifest. So the agent applies only
 //! manifests that the root user has put on the node. It applies them with admin.conf. A `ConfigMap`

@@ -1,4 +1,4 @@
-//! The coordinator's metrics. docs/monitoring.md explains them.
+//! The coordinator's metrics. docs/guides/monitoring.md explains them.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -45,8 +45,8 @@ pub struct ServeOptions {
     pub state_dir: Option<PathBuf>,
     /// Keep the database in this etcd, so that several coordinators can stand in for each other:
     /// `etcd://HOST:PORT,HOST:PORT`. The credentials are in the folder `etcd` beside the
-    /// configuration file. New agents then use every --name. See docs/high-availability.md [default:
-    /// none; the database is in the state folder]
+    /// configuration file. New agents then use every --name. See docs/guides/high-availability.md
+    /// [default: none; the database is in the state folder]
     #[arg(long, value_name = "URL")]
     pub store: Option<EtcdUrl>,
     /// DNS name or IP address at which agents and operators reach the coordinator. You can repeat
@@ -60,7 +60,7 @@ pub struct ServeOptions {
     pub plans: Option<PathBuf>,
     /// Kubeconfig with which the coordinator reads the `UpgradePlan` objects in the cluster. When
     /// an object is new or has changed, the coordinator starts the upgrade that the object
-    /// describes. docs/objects.md shows how to create the kubeconfig [default: none]
+    /// describes. docs/guides/objects.md shows how to create the kubeconfig [default: none]
     #[arg(long, value_name = "FILE", conflicts_with = "plans")]
     pub plans_kubeconfig: Option<PathBuf>,
     /// File or https URL of the catalogue, which lists approved versions, known bad versions and

@@ -61,8 +61,8 @@ async fn all_metrics(webhook: &Webhook) -> [String; 2] {
     [get(&coordinator, "/metrics"), get(&format!("{address}:{METRICS_PORT}"), "/metrics")]
 }
 
-/// `docs/monitoring.md` must list every metric that exists, and no others. The dashboard and the
-/// alert rules may use only these metrics.
+/// `docs/guides/monitoring.md` must list every metric that exists, and no others. The dashboard and
+/// the alert rules may use only these metrics.
 #[tokio::test]
 async fn every_metric_is_documented() {
     let [coordinator, agent] = all_metrics(&Webhook::start().unwrap()).await;
@@ -83,7 +83,7 @@ async fn every_metric_is_documented() {
         let used = named(&fs::read_to_string(top(file)).unwrap());
         assert!(used.len() > 5 && used.is_subset(&existing), "{file}: {:?}", used.difference(&existing));
     }
-    let documented = named(&fs::read_to_string(top("docs/monitoring.md")).unwrap());
+    let documented = named(&fs::read_to_string(top("docs/guides/monitoring.md")).unwrap());
     let parts = ["_bucket", "_sum", "_count"];
     let mut whole = existing;
     // Ignore names that are not separate metrics: the parts of histograms, and `liftlock_build`.

@@ -177,7 +177,7 @@ impl ResourceFollower {
         }
         vec![format!(
             "cannot list the UpgradePlan objects in the cluster. Cause: {error}. Hint: To set up the \
-             kubeconfig {} and its permissions, see docs/objects.md",
+             kubeconfig {} and its permissions, see docs/guides/objects.md",
             self.kubeconfig.display()
         )]
     }

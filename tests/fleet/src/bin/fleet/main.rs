@@ -1,4 +1,5 @@
-//! Measures a real coordinator with thousands of agents. docs/performance.md explains the result.
+//! Measures a real coordinator with thousands of agents. docs/reference/performance.md explains the
+//! result.
 
 #![expect(
     clippy::disallowed_methods,
