@@ -16,7 +16,7 @@ const SHARED: [&str; 5] = ["output", "coordinator", "identity", "color", "log_fo
 const INTRODUCTION: &str = "\
 # Commands, gates and settings
 
-This page is generated from the code. The [guides](../guides/cli.md) explain the usual tasks.
+This page is generated from the code. The [guides](../guides/upgrade.md) explain the usual tasks.
 
 - [`liftlock`](#liftlock), [exit codes](#exit-codes), [environment](#environment), [files](#files)
 - [Gates](#gates)
