@@ -1,5 +1,5 @@
-//! Prints docs/reference/commands.md: `cargo run -p liftlock-repository >
-//! docs/reference/commands.md`
+//! Prints docs/reference/commands.md:
+//! `cargo run -p liftlock-repository > docs/reference/commands.md`
 
 use std::io::{self, Write as _};
 

@@ -101,8 +101,9 @@ pub(in crate::plan) static DRIFT: Gate = Gate {
             Finding::closed(format!(
                 "the upgrade would undo some of your edits of Kubernetes objects. {lost}. Hint: Save your \
                  edits as a manifest on every control plane, in Liftlock's add-on folder for {} (see \
-                 docs/guides/addons.md). Liftlock applies this manifest after it upgrades the control planes. \
-                 Hint: For an image, set `imageRepository` or `dns.imageRepository` in kubeadm-config instead",
+                 docs/guides/addons.md). Liftlock applies this manifest after it upgrades the control \
+                 planes. Hint: For an image, set `imageRepository` or `dns.imageRepository` in \
+                 kubeadm-config instead",
                 situation.target
             ))
         });

@@ -103,8 +103,8 @@ fn coordinator_refusal(old: &NodeName) -> Refusal {
         gate,
         "{old} runs Liftlock's coordinator, which does not move to the new machine. Note: Without its CA and \
          its database, every agent must enrol again, and no upgrade can be undone. Hint: First move it with \
-         `liftlock backup` and `liftlock restore` (docs/guides/upkeep.md). Hint: If the machine stays on, or a \
-         standby can take over, use --accept {}",
+         `liftlock backup` and `liftlock restore` (docs/guides/upkeep.md). Hint: If the machine stays on, \
+         or a standby can take over, use --accept {}",
         gate.name
     )
     .acceptable_if(true)
