@@ -5,8 +5,7 @@ use std::io::{self, IsTerminal, stderr};
 use std::process::ExitCode;
 
 use liftlock::cli::exit::Exit;
-use liftlock::cli::{self, Cli, Verb, overview};
-use liftlock_server::serve::{self, ServeOptions};
+use liftlock::cli::{self, Cli, Verb, daemon, overview};
 use liftlock_view::paint::Paint;
 use tokio::runtime::{Builder, Runtime};
 use tracing_subscriber::filter::LevelFilter;
@@ -19,18 +18,17 @@ fn main() -> ExitCode {
     // only provider that is compiled in.
     let _ = rustls::crypto::ring::default_provider().install_default();
     match verb {
-        Some(Verb::Serve(options)) => serve(options),
+        Some(Verb::Daemon(verb)) if verb.serves() => serve(daemon::run(globals, verb)),
+        Some(Verb::Daemon(verb)) => operate(daemon::run(globals, verb)),
         Some(Verb::Operator(verb)) => operate(cli::run(globals, verb)),
         None => operate(overview::run(globals)),
     }
     .into()
 }
 
-fn serve(options: ServeOptions) -> Exit {
+fn serve(run: impl Future<Output = Exit>) -> Exit {
     log(LevelFilter::INFO);
-    with(Builder::new_multi_thread().enable_all().build(), |runtime| {
-        runtime.block_on(serve::run(options)).map_or_else(|error| failed(&error), |()| Exit::Done)
-    })
+    with(Builder::new_multi_thread().enable_all().build(), |runtime| runtime.block_on(run))
 }
 
 fn operate(run: impl Future<Output = Exit>) -> Exit {

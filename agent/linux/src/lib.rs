@@ -14,7 +14,6 @@ pub mod detour_process;
 mod disk;
 pub mod etcd;
 mod half_open;
-pub mod kube;
 pub mod packages;
 mod probe;
 pub mod real_host;
@@ -26,3 +25,4 @@ mod testing;
 mod tls;
 
 pub use disk::LocalDisk;
+pub use liftlock_kube as kube;

@@ -1,5 +1,5 @@
 //! Facts that a control plane reads about the cluster: etcd, the health of workloads, and kured.
-//! `liftlock-agent-survey` reads the others.
+//! `liftlock-survey` reads the others.
 
 use liftlock_agent_host::{EtcdMember, Host, HostResult};
 use liftlock_agent_node::edits::FIRST_WITH_PATCHES;

@@ -7,11 +7,11 @@ use liftlock_agent_host::{Host, HostResult, RunningContainer};
 use liftlock_agent_node::edits::{Edits, unedited};
 use liftlock_agent_node::resources::Resources;
 use liftlock_agent_node::{addons, control_plane_folders, edits, static_pod};
-use liftlock_agent_survey::{self as survey, Api, or_unread};
 use liftlock_proto::image::tag;
 use liftlock_proto::machine::{MACHINE_ID, hash_machine_id};
 use liftlock_proto::v1::{self, ClusterFacts, NodeFacts};
 use liftlock_proto::version::KubernetesVersion;
+use liftlock_survey::{self as survey, Api, or_unread};
 use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System};
 
 mod api_server;
@@ -29,7 +29,7 @@ pub(crate) mod objects;
 pub(crate) mod obstacles;
 
 pub use json::as_json;
-pub use liftlock_agent_survey::removed_kinds::REMOVED_KINDS;
+pub use liftlock_survey::removed_kinds::REMOVED_KINDS;
 
 /// The errors that occurred while the agent read its facts.
 #[derive(Default)]

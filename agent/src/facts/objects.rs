@@ -42,7 +42,7 @@ pub(crate) async fn resource(
              /etc/liftlock/agent.toml, and restart the agent"
         ));
     }
-    liftlock_agent_survey::resource(&host.into(), api_version, kind).await
+    liftlock_survey::resource(&host.into(), api_version, kind).await
 }
 
 async fn read(

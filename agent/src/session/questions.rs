@@ -21,7 +21,6 @@ use liftlock_agent_node::invitation::{self, NotInvited};
 use liftlock_agent_node::new_pod_first;
 use liftlock_agent_node::protect::report;
 use liftlock_agent_rehearsal::rehearse_rollback;
-use liftlock_agent_survey::{Api, installed, manifests};
 use liftlock_proto::frozen::UNKNOWN_QUESTION;
 use liftlock_proto::name::{FencingToken, NameError, NodeName};
 use liftlock_proto::plan::Role;
@@ -31,6 +30,7 @@ use liftlock_proto::v1::asked::Kind;
 use liftlock_proto::v1::reply::Kind as ReplyKind;
 use liftlock_proto::v1::{Answer, DescribeWorkloads, Reply, WorkloadDescription};
 use liftlock_proto::version::VersionError;
+use liftlock_survey::{Api, installed, manifests};
 
 use crate::doctor;
 use crate::session::duties::AgentContext;

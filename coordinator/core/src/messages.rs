@@ -22,7 +22,11 @@ use crate::rollout::{Lease, NodeState, Phase, Progress, Rollout, Timings};
 mod compatibility;
 mod conduct;
 mod edits;
+pub mod findings;
 mod restoration;
+mod workloads;
+
+pub use workloads::workloads;
 
 /// The live status of a node, which the coordinator keeps in memory and does not store.
 #[derive(Debug, Clone, Default)]

@@ -11,7 +11,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsE
 use std::path::{Path, PathBuf};
 
 use liftlock_proto::text_file;
-use nix::unistd::{Gid, Group, Uid, geteuid, setgid, setgroups, setuid};
+use nix::unistd::{Group, geteuid};
 use rustix::fs::Access;
 
 /// The group of the coordinator's service.
@@ -239,11 +239,13 @@ fn replace(
 /// links with root privileges.
 ///
 /// Returns false if the process runs as neither root nor the owner.
+#[cfg(target_os = "linux")]
 pub fn act_as_owner(folder: &Path) -> Result<bool, FileError> {
     let failed = |source| FileError { path: folder.to_owned(), what: "used", source };
     let owner = fs::metadata(folder).map_err(failed)?;
     let own = geteuid();
     if own.is_root() && owner.uid() != 0 {
+        use nix::unistd::{Gid, Uid, setgid, setgroups, setuid};
         let (user, group) = (Uid::from_raw(owner.uid()), Gid::from_raw(owner.gid()));
         let changed = setgroups(&[group]).and_then(|()| setgid(group)).and_then(|()| setuid(user));
         changed.map_err(|errno| failed(errno.into()))?;

@@ -3,6 +3,7 @@
 pub mod authority;
 pub mod clock;
 pub mod files;
+pub mod names;
 pub mod revocation;
 pub mod rotation;
 pub mod scope;

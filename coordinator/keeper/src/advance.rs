@@ -14,9 +14,9 @@ use liftlock_proto::step::Step;
 use liftlock_proto::v1;
 use liftlock_proto::v1::coordinator_message::Message as ToAgent;
 
-use super::findings::rewritten_files;
 use super::sessions::Notice;
 use super::{Keeper, KeeperError, Result, State};
+use liftlock_core::messages::findings::rewritten_files;
 
 impl Keeper {
     /// Sends each pending message, at most once per session. Grants the leases that the rollout's

@@ -25,9 +25,9 @@ use liftlock_proto::v1::reply::Kind;
 use liftlock_proto::v1::{self, Advice, AskForAdvice, DrainPhase};
 use liftlock_proto::workload::WorkloadName;
 
+use super::State;
 use super::questions::Waiting;
 use super::sessions::clipped;
-use super::{State, forecast};
 
 /// A node waits at least this long for its workloads to recover, in seconds. A shorter drain
 /// timeout is meant for evictions, and few pods could start within it.
@@ -89,7 +89,7 @@ impl State {
                 self.decide(node, asked, &described, now_ms)
             }
             Outcome::Reply(v1::Reply { kind: Some(Kind::Workloads(described)) }) => Ok(Advice {
-                warnings: forecast::workloads(described).crowded().into_iter().collect(),
+                warnings: liftlock_core::messages::workloads(described).crowded().into_iter().collect(),
                 ..Advice::default()
             }),
             Outcome::Reply(_) => Err("a control plane sent an unexpected answer".to_owned()),

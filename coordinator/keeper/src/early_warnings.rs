@@ -8,8 +8,8 @@ use liftlock_core::rollout::{NodeState, Rollout};
 use liftlock_proto::name::NodeName;
 use liftlock_store::records::Change;
 
-use super::findings::agent_report;
 use super::{Keeper, Result, State};
+use liftlock_core::messages::findings::agent_report;
 
 impl Keeper {
     /// Checks the files that a node has reported. If they would prevent the node's upgrade, adds a

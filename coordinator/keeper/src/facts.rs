@@ -9,8 +9,8 @@ use liftlock_core::etcdctl::CERTIFICATES;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::v1;
 
-use super::findings;
 use super::inventory::{Inventory, Nodes, differences};
+use liftlock_core::messages::findings;
 
 #[derive(Default)]
 pub(super) struct Facts {
@@ -265,21 +265,4 @@ impl Facts {
         let agent = reported.map(|reported| findings::agent_report(&reported.facts, reported.connected));
         report.nodes.insert(name.clone(), NodeReport { agent, object });
     }
-}
-
-/// Converts the facts about a cluster to a report without agents. The facts about etcd come from
-/// `etcd`. `certificates` is the folder with the certificates on the control planes.
-pub fn cluster_report(
-    cluster: &v1::ClusterFacts,
-    etcd: &v1::ClusterFacts,
-    certificates: &str,
-) -> ClusterReport {
-    let mut inventory = Inventory::default();
-    inventory.take_from(&mut cluster.clone(), &Nodes::new());
-    let nodes = inventory
-        .nodes
-        .into_iter()
-        .map(|(name, node)| (name, NodeReport { agent: None, object: Some(node.object()) }));
-    let cluster = findings::control_plane_report(cluster, etcd, certificates);
-    ClusterReport { cluster, nodes: nodes.collect(), ..ClusterReport::default() }
 }

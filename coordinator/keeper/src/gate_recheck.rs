@@ -25,8 +25,9 @@ use liftlock_proto::name::{FencingToken, NodeName};
 use liftlock_proto::plan::PlannedNode;
 use liftlock_proto::strategy::Part;
 
+use super::State;
 use super::fact_requests::Requests;
-use super::{State, findings};
+use liftlock_core::messages::findings;
 
 /// The pause between two collections of facts, in milliseconds. The control planes keep collecting
 /// facts while the next node's upgrade is blocked.

@@ -10,7 +10,7 @@ use liftlock_proto::name::NodeName;
 use liftlock_proto::v1;
 use liftlock_proto::workload::{WorkloadHealth, WorkloadName};
 
-use super::findings::non_empty;
+use liftlock_core::messages::findings::node_object;
 
 /// Nodes by name. Control planes that report the same about a Node share its entry.
 pub(super) type Nodes = BTreeMap<NodeName, Arc<Node>>;
@@ -70,18 +70,7 @@ impl Node {
     }
 
     pub(super) fn object(&self) -> NodeObject {
-        let node = &self.without_labels;
-        NodeObject {
-            kubelet_version: node.kubelet_version.parse().ok(),
-            control_plane: node.control_plane,
-            ready: node.ready,
-            unschedulable: node.unschedulable,
-            tainted: node.tainted,
-            container_runtime: node.container_runtime.clone(),
-            zone: non_empty(&node.zone),
-            labels: (!node.labels_left_out).then(|| Arc::clone(&self.labels)),
-            on_blocked: non_empty(&node.on_blocked),
-        }
+        node_object(&self.without_labels, &self.labels)
     }
 }
 

@@ -9,8 +9,6 @@
 //! | `notify` | sends the notifications that `liftlock_core::notice` chooses |
 
 mod blocking;
-pub mod download;
-mod https;
 pub mod notify;
 pub mod page;
 pub mod plans;

@@ -1,7 +1,6 @@
 //! `liftlock check VERSION`: the gates and the forecast, with nothing but a kubeconfig.
 
 use clap::Args;
-use liftlock_agent_survey::operator::Cluster;
 use liftlock_core::plan::gates::stored_manifests::{gone_apis, removed_apis};
 use liftlock_core::plan::minors::minors;
 use liftlock_core::plan::planning::refuse_unknown_gates;
@@ -10,6 +9,7 @@ use liftlock_core::rollout::health_checks::{HealthCheck, first_invalid, first_un
 use liftlock_proto::plan::Policy;
 use liftlock_proto::v1;
 use liftlock_proto::version::KubernetesVersion;
+use liftlock_survey::operator::Cluster;
 use liftlock_view::check::Outcome;
 
 use crate::cli::error::CliError;

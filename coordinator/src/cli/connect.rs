@@ -10,7 +10,6 @@ use liftlock_proto::causes::{causes, find_cause};
 use liftlock_proto::message::without_hints;
 use liftlock_proto::v1::operator_service_client::OperatorServiceClient;
 use liftlock_proto::v1::{GetRequest, Rollout};
-use liftlock_server::rpc::operators;
 use liftlock_trust::enrollment::{DialError, Identity};
 use liftlock_view::time::{format_timestamp, from_unix_ms};
 use tonic::Code;
@@ -124,7 +123,8 @@ impl ConnectOptions {
             found.identity.endpoints(&found.coordinator).map_err(|error| found.unusable(causes(&error)))?;
         let (leader, channel) =
             endpoints.find_leader().await.map_err(|error| not_connected(&found.coordinator, &error))?;
-        Ok((leader, operators::client(channel)))
+        // Answers grow with the cluster, and the user has chosen to trust this coordinator.
+        Ok((leader, Client::new(channel).max_decoding_message_size(usize::MAX)))
     }
 }
 

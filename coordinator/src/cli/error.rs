@@ -3,7 +3,6 @@
 use std::error::Error as _;
 use std::path::PathBuf;
 
-use liftlock_agent_survey::operator::OpenError;
 use liftlock_document::DocumentError;
 use liftlock_identity::files::FileError;
 use liftlock_proto::address::CoordinatorUrl;
@@ -11,8 +10,7 @@ use liftlock_proto::causes::causes;
 use liftlock_proto::convert::MessageError;
 use liftlock_proto::message;
 use liftlock_proto::unknown_question;
-use liftlock_server::serve::ServeError;
-use liftlock_store::backup::BackupError;
+use liftlock_survey::operator::OpenError;
 use liftlock_trust::enrollment::EnrollmentError;
 use liftlock_trust::join_token::JoinTokenError;
 use liftlock_view::format::FormatError;
@@ -78,12 +76,6 @@ pub enum CliError {
     /// The file that the operator named does not exist.
     #[error("there is no file {}", .0.display())]
     NoFile(PathBuf),
-    /// The coordinator cannot be backed up or restored.
-    #[error(transparent)]
-    Backup(BackupError),
-    /// The configuration of this machine's coordinator is invalid.
-    #[error(transparent)]
-    Configuration(#[from] ServeError),
     /// The document that describes the upgrade is invalid.
     #[error(
         "{name} is not a valid UpgradePlan. Cause: {error}. Hint: `liftlock schema` prints the allowed \
@@ -151,6 +143,9 @@ pub enum CliError {
     /// The command is refused, for example because a gate is closed.
     #[error("refused: {0}")]
     Refused(String),
+    /// A backup or a restore of the coordinator is refused.
+    #[error("{0}")]
+    BackupRefused(String),
     /// An agent is older than the question that the command asks.
     #[error("refused: {0}")]
     UnknownQuestion(String),
@@ -225,12 +220,9 @@ impl CliError {
     /// The exit code of the process.
     pub fn exit(&self) -> Exit {
         match self {
-            Self::Usage(_) | Self::NoCoordinator | Self::Document { .. } | Self::Configuration(_) => {
-                Exit::Usage
-            }
-            Self::Backup(error) if error.is_refusal() => Exit::Refused,
+            Self::Usage(_) | Self::NoCoordinator | Self::Document { .. } => Exit::Usage,
             Self::NotCompared(_) => Exit::NotCompared,
-            Self::Refused(_) | Self::UnknownQuestion(_) => Exit::Refused,
+            Self::Refused(_) | Self::BackupRefused(_) | Self::UnknownQuestion(_) => Exit::Refused,
             Self::ReaderGone => Exit::Done,
             Self::Unreachable { .. }
             | Self::Cluster(OpenError::Unreachable { .. })
@@ -243,15 +235,6 @@ impl CliError {
             | Self::CertificateEnded { .. }
             | Self::Enrollment(EnrollmentError::Refused { .. }) => Exit::NotPermitted,
             _ => Exit::Error,
-        }
-    }
-}
-
-impl From<BackupError> for CliError {
-    fn from(error: BackupError) -> Self {
-        match error {
-            BackupError::File(error) => Self::File(error),
-            error => Self::Backup(error),
         }
     }
 }

@@ -24,7 +24,9 @@ pub(super) fn by_task(program: Command) -> Command {
     let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n\n");
     for (task, names) in TASKS {
         let verbs = names.iter().filter_map(|&name| {
-            Some(Command::new(name).about(program.find_subcommand(name)?.get_about()?.clone()))
+            Some(Command::new(name).about(
+                program.find_subcommand(name).filter(|verb| !verb.is_hide_set())?.get_about()?.clone(),
+            ))
         });
         let list = Command::new("").subcommands(verbs).subcommand_help_heading(task).max_term_width(110);
         let mut list = list.disable_help_flag(true).disable_help_subcommand(true).help_template("{all-args}");

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use liftlock_agent_survey::operator::Cluster;
+use liftlock_survey::operator::Cluster;
 
 use crate::cli::error::CliError;
 

@@ -4,14 +4,14 @@
 pub mod apply;
 pub mod approve;
 pub mod ask;
-pub mod backup;
 pub mod backups;
 pub mod bundle;
-pub mod ca;
 pub mod check;
 pub mod completions;
 pub mod confirm;
 pub mod connect;
+#[cfg_attr(not(feature = "daemon"), path = "client_only.rs")]
+pub mod daemon;
 pub mod diff;
 pub mod doctor;
 pub mod document;
@@ -28,7 +28,6 @@ mod help;
 pub mod hints;
 pub mod history;
 mod in_place_options;
-pub mod init;
 pub mod install;
 mod kubeconfig;
 pub mod login;
@@ -47,13 +46,11 @@ pub mod overview;
 pub mod page;
 pub mod plan;
 pub mod plan_or_node;
-pub mod playground;
 pub mod progress;
 pub mod protect;
 pub mod rehearse;
 mod replace;
 pub mod report;
-pub mod restore;
 mod rollback_check;
 pub mod schema;
 pub mod screen;
@@ -73,7 +70,6 @@ use std::path::PathBuf;
 
 use clap::{Arg, Args, ColorChoice, CommandFactory, Parser, Subcommand};
 use liftlock_proto::address::CoordinatorUrl;
-use liftlock_server::serve::{ServeOptions, run_hook};
 use liftlock_view::View;
 use liftlock_view::format::render;
 use liftlock_view::paint::{Paint, Tone};
@@ -105,18 +101,15 @@ pub struct Cli {
     pub verb: Option<Verb>,
 }
 
-/// A subcommand of `liftlock`. `serve` runs the coordinator, and all other subcommands are for
-/// operators.
+/// A subcommand of `liftlock`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Run the coordinator.
-    ///
-    /// Command-line options override the settings in the configuration file.
-    #[command(args = unused_connection())]
-    Serve(ServeOptions),
     /// A subcommand for operators.
     #[command(flatten)]
     Operator(OperatorVerb),
+    /// A subcommand that needs the coordinator's own code.
+    #[command(flatten)]
+    Daemon(daemon::DaemonVerb),
 }
 
 /// Options that every subcommand accepts.
@@ -183,12 +176,6 @@ pub enum OperatorVerb {
     /// This command is refused until the current rollout has ended. Backups, the history and the
     /// configuration stay on the machines.
     Uninstall(install::uninstall::UninstallArgs),
-    /// Set up and start the coordinator on this machine.
-    ///
-    /// This command writes the name of this machine to /etc/liftlock/coordinator.toml and starts
-    /// the service `liftlock`. You can run it again at any time.
-    #[command(args = unused_connection())]
-    Init(init::InitArgs),
     /// Show what an upgrade would do, or why it is refused.
     ///
     /// This command changes nothing. With --rehearse, the nodes download packages and images.
@@ -280,28 +267,6 @@ pub enum OperatorVerb {
     Protect(protect::ProtectArgs),
     /// Show the commands that restore etcd from a backup.
     Etcd(etcd::EtcdArgs),
-    /// Save the state of the coordinator in a file.
-    ///
-    /// Run this command as root on the coordinator's machine, while the coordinator runs. The file
-    /// contains the plans, the leases, the history, the CA and the configuration. For the backups
-    /// of nodes, use `liftlock backups` instead.
-    Backup(backup::BackupArgs),
-    /// Restore the coordinator from a backup of its state.
-    ///
-    /// Run this command as root on the coordinator's machine, while the coordinator does not run.
-    /// By default, the coordinator's configuration file is not restored. To restore the
-    /// configuration file, run `liftlock restore FILE
-    /// --write-config`.
-    #[command(args = unused_connection())]
-    Restore(restore::RestoreArgs),
-    /// Replace the coordinator's CA without locking out agents or users.
-    ///
-    /// Run these commands as root on the coordinator's machine.
-    Ca(ca::CaArgs),
-    /// Run a hook's command on behalf of the coordinator. The unit liftlock-hook@.service calls
-    /// this subcommand.
-    #[command(hide = true)]
-    RunHook,
     /// Show the history of upgrades, oldest event first.
     #[command(alias = "events")]
     History(history::HistoryArgs),
@@ -343,12 +308,6 @@ pub enum OperatorVerb {
     /// This command stores your key and your certificate on this machine. Set the coordinator's URL
     /// with `--coordinator`. With --ssh-key, later commands renew the certificate by themselves.
     Login(login::LoginArgs),
-    /// Start a simulated cluster on which you can try `liftlock`.
-    ///
-    /// You need no root rights, no network and no real cluster. Ctrl-C ends the simulation and
-    /// removes its files.
-    #[command(args = unused_connection())]
-    Playground(playground::PlaygroundArgs),
     /// Print the JSON schema of `UpgradePlan` documents, or the definition of the custom resource.
     #[command(args = unused_connection())]
     Schema(schema::SchemaArgs),
@@ -417,7 +376,6 @@ pub async fn run(globals: Globals, verb: OperatorVerb) -> Exit {
         OperatorVerb::Check(args) => Box::pin(check::run(&context, args)).await,
         OperatorVerb::Install(args) => Box::pin(install::run(&context, args)).await,
         OperatorVerb::Uninstall(args) => Box::pin(install::uninstall::run(&context, args)).await,
-        OperatorVerb::Init(args) => init::run(args).await,
         OperatorVerb::Plan(args) => plan::run(&context, args).await,
         OperatorVerb::Gates(args) => gates::run(&context, args).await,
         OperatorVerb::Apply(args) => Box::pin(apply::run(&context, args)).await,
@@ -439,12 +397,6 @@ pub async fn run(globals: Globals, verb: OperatorVerb) -> Exit {
         OperatorVerb::Backups(args) => backups::run(&context, args).await,
         OperatorVerb::Protect(args) => protect::run(&context, args).await,
         OperatorVerb::Etcd(args) => etcd::run(&context, args).await,
-        OperatorVerb::Backup(args) => backup::run(&context, args).await,
-        OperatorVerb::Restore(args) => restore::run(&args),
-        OperatorVerb::Ca(args) => ca::run(&context, args).await,
-        OperatorVerb::RunHook => run_hook().await.map(|()| Exit::Done).map_err(|error| {
-            CliError::Failed(format!("cannot talk to the coordinator over standard input. Cause: {error}"))
-        }),
         OperatorVerb::History(args) => history::run(&context, args).await,
         OperatorVerb::Logs(args) => logs::run(&context, args).await,
         OperatorVerb::Doctor(args) => doctor::run(&context, args).await,
@@ -455,12 +407,16 @@ pub async fn run(globals: Globals, verb: OperatorVerb) -> Exit {
         OperatorVerb::Page => page::run(&context).await,
         OperatorVerb::Token(args) => token::run(&context, args).await,
         OperatorVerb::Login(args) => login::run(&context, args).await,
-        OperatorVerb::Playground(args) => playground::run(args),
         OperatorVerb::Schema(args) => schema::run(&args),
         OperatorVerb::Completions(args) => completions::run(&args),
         OperatorVerb::Man(args) => man::run(&args),
     };
-    done.unwrap_or_else(|error: CliError| {
+    concluded(done, &context)
+}
+
+/// Prints the error, if any, to standard error.
+fn concluded(done: Result<Exit, CliError>, context: &CliContext) -> Exit {
+    done.unwrap_or_else(|error| {
         if !matches!(error, CliError::ReaderGone) {
             print_error(&error, context.error_paint);
         }

@@ -5,8 +5,8 @@ use std::io::{IsTerminal as _, stdout};
 use std::process::{Command, Stdio};
 
 use http::Uri;
+use liftlock_https::is_loopback;
 use liftlock_proto::v1::{OpenPageRequest, OpenPageResponse};
-use liftlock_server::page::is_loopback;
 
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;

@@ -2,11 +2,10 @@
 
 use clap::Args;
 use liftlock_document as document;
-use liftlock_server::plans::resource;
 
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
-use crate::cli::output;
+use crate::cli::{daemon, output};
 
 /// Options of `schema`.
 #[derive(Debug, Args)]
@@ -18,7 +17,8 @@ pub struct SchemaArgs {
 
 pub(crate) fn run(args: &SchemaArgs) -> Result<Exit, CliError> {
     let text = if args.crd {
-        serde_saphyr::to_string(&resource::definition())?
+        let why = "this program is only the client. Hint: Take deploy/kubernetes/upgradeplans.yaml from the repository";
+        serde_saphyr::to_string(&daemon::DEFINITION.ok_or_else(|| CliError::Usage(why.to_owned()))?())?
     } else {
         serde_json::to_string_pretty(&document::schema())? + "\n"
     };

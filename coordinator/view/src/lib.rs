@@ -16,6 +16,7 @@ pub mod format;
 pub mod gates;
 pub mod graceful;
 pub mod history;
+pub mod html;
 pub mod logs;
 pub mod node;
 pub mod nodes;

@@ -25,7 +25,7 @@ fn files_below(folder: &Utf8Path, extension: &str, found: &mut Vec<Utf8PathBuf>)
 /// The IDs in comments such as `// Invariant: LEASE-1, CRASH-2`.
 fn ids_in_tests() -> BTreeSet<String> {
     let mut files = Vec::new();
-    for package in ["proto", "coordinator", "agent", "tests"] {
+    for package in ["proto", "kubernetes", "coordinator", "agent", "tests"] {
         files_below(&top().join(package), "rs", &mut files);
     }
     let texts = files.iter().map(|file| fs::read_to_string(file).unwrap());

@@ -41,3 +41,13 @@ fn coordinator_and_agent_contain_no_test_code() -> Result<()> {
     assert!(found.is_empty(), "{found:#?}");
     Ok(())
 }
+
+#[test]
+fn client_needs_neither_the_coordinator_nor_a_node() -> Result<()> {
+    let built = built_for(&["--package=liftlock", "--no-default-features", "--edges=normal"])?;
+    let has = |name: &&str| built.iter().any(|line| line.split(' ').next() == Some(name));
+    let others =
+        ["liftlock-agent-linux", "liftlock-agent-node", "liftlock-keeper", "liftlock-server", "sled"];
+    assert!(has(&"liftlock-kube") && !others.iter().any(has), "{built:#?}");
+    Ok(())
+}

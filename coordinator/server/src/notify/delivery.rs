@@ -8,7 +8,7 @@ use liftlock_identity::files::{self, FileError};
 
 use super::notice::Notice;
 use super::settings::Via;
-use crate::https::HttpsError;
+use liftlock_https::HttpsError;
 
 /// The reason why a destination has not accepted a notification. The text contains no secrets. If
 /// the text mentions a URL, it shows only the host.

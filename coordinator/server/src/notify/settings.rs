@@ -12,7 +12,7 @@ use serde::Deserialize;
 
 use super::mail::Mail;
 use super::webhook::{Format, Place, Webhook};
-use crate::https::address;
+use liftlock_https::address;
 
 /// The default number of minutes that a rollout must be blocked before a notification is sent.
 const BLOCKED_MINUTES: u64 = 15;

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::delivery::{DeliveryError, line_of};
 use super::notice::Notice;
-use crate::https::{address, client, refusal};
+use liftlock_https::{address, client, refusal};
 
 /// The time limit of a request.
 const LIMIT: Duration = Duration::from_secs(30);

@@ -1,13 +1,10 @@
-//! Builds complete HTML documents from the content of a page or a report. A page also gets the
-//! header and the navigation.
+//! Builds complete HTML documents from the content of a page, with the header and the navigation.
 
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Markup, html};
 
 use super::access::Visitor;
-use super::text::prose;
-
-/// The stylesheet of the web page and of upgrade reports.
-pub(crate) const STYLE: &str = include_str!("style.css");
+use liftlock_view::html::text::prose;
+use liftlock_view::html::upgrade::{Medium, Upgrade};
 
 /// The JavaScript that keeps the page up to date. Without it, a visitor has to reload the page to
 /// see changes.
@@ -18,10 +15,6 @@ pub(crate) const SCRIPT: &str = include_str!("script.js");
 pub(crate) const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
                                  connect-src 'self'; img-src 'self'; form-action 'self'; base-uri 'none'; \
                                  frame-ancestors 'none'";
-
-/// The Content Security Policy of reports. It allows a report's inline CSS, but forbids all scripts
-/// and the loading of other files.
-const REPORT_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'";
 
 /// The pages in the navigation bar, each with its URL path and its name.
 const PAGES: [(&str, &str); 3] = [("/", "Upgrade"), ("/forecast", "Forecast"), ("/history", "History")];
@@ -40,6 +33,11 @@ pub(crate) struct Page {
 }
 
 impl Page {
+    /// The page of an upgrade.
+    pub(crate) fn of(upgrade: &Upgrade, title: String, medium: Medium) -> Self {
+        Self { title, live: true, upgrades: upgrade.runs(), content: upgrade.markup(medium) }
+    }
+
     /// The page as a whole HTML document.
     pub(crate) fn document(self, visitor: &Visitor) -> String {
         let Self { title, live, upgrades, content } = self;
@@ -78,24 +76,6 @@ pub(crate) fn public(heading: &str, content: &Markup) -> String {
         }
     };
     document(heading, &body).into_string()
-}
-
-/// Renders a report as one self-contained HTML file without scripts.
-pub(crate) fn report(title: &str, content: &Markup) -> String {
-    let markup = html! {
-        (DOCTYPE)
-        html lang="en" {
-            head {
-                meta charset="utf-8";
-                meta http-equiv="Content-Security-Policy" content=(REPORT_POLICY);
-                meta name="viewport" content="width=device-width, initial-scale=1";
-                title { (title) }
-                style { (PreEscaped(STYLE)) }
-            }
-            body { main { (content) } }
-        }
-    };
-    markup.into_string()
 }
 
 fn document(title: &str, body: &Markup) -> Markup {

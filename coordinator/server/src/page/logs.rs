@@ -1,4 +1,4 @@
-//! The output of a node's commands as HTML.
+//! Asks a node for the output of its commands.
 
 use std::time::Duration;
 
@@ -7,20 +7,12 @@ use liftlock_proto::name::NodeName;
 use liftlock_proto::v1::asked::Kind as Asked;
 use liftlock_proto::v1::reply::Kind as Answered;
 use liftlock_proto::v1::{self, ListCommands, OutputText, ReadOutput};
-use liftlock_view::logs::{CommandView, LogsView};
-use liftlock_view::outputs::{self, last_lines};
-use liftlock_view::paint::{Paint, Tone};
-use maud::{Markup, html};
-
-use super::text::{class, output};
-use super::upgrade::Medium;
+use liftlock_view::html::logs::SHOWN;
+use liftlock_view::logs::LogsView;
+use liftlock_view::outputs;
 
 /// How long an agent may take to answer one question.
 const LIMIT: Duration = Duration::from_secs(20);
-
-/// The page shows at most this many bytes of each command's output. `liftlock logs` and reports
-/// show the whole output.
-const SHOWN: usize = 64 * 1024;
 
 /// Reads command output from a node. If `step` is empty, reads the output of the newest command.
 /// Otherwise finds the newest plan that ran `step`, and reads the output of all commands of that
@@ -53,47 +45,4 @@ fn unexpected(node: &NodeName) -> KeeperError {
         "the agent on {node} sent an answer that this coordinator does not understand. Hint: Install the \
          same version of Liftlock on both machines"
     ))
-}
-
-/// Renders the commands that were run on a node, newest first. Also shows the output of each
-/// command, if `view` contains it.
-pub(crate) fn commands(view: &LogsView, medium: Medium) -> Markup {
-    html! {
-        @if view.commands.is_empty() {
-            p { "No step has run a command on this node yet." }
-        }
-        @for command in view.commands.iter().rev() {
-            @match &command.output {
-                Some(text) => { (with_output(command, text, medium)) }
-                None if medium.is_page() => p {
-                    a href={ "/nodes/" (view.node) "?step=" (command.step) } { (summary(command)) }
-                }
-                None => p { (summary(command)) }
-            }
-        }
-    }
-}
-
-fn with_output(command: &CommandView, text: &str, medium: Medium) -> Markup {
-    let shown = if medium.is_page() { last_lines(text, SHOWN) } else { text };
-    let tone = if command.failed { Tone::Bad } else { Tone::Plain };
-    html! {
-        details open id={ "command-" (command.name) } {
-            summary id={ "summary-" (command.name) } {
-                code { "$ " (output(&command.command)) }
-                " "
-                span class=(class(tone)) { (summary(command)) }
-            }
-            @if shown.len() < text.len() {
-                p { "This is only the end of the output. " code { "liftlock logs" } " shows everything." }
-            }
-            // `tabindex` lets users scroll a long output with the keyboard.
-            pre id={ "output-" (command.name) } tabindex="0" { (output(shown)) }
-        }
-    }
-}
-
-/// The start time, the step and the result of a command, as in `liftlock logs`.
-fn summary(command: &CommandView) -> String {
-    output(command.summary(Paint::OFF).trim_end()).into_owned()
 }

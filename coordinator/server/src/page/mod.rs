@@ -1,8 +1,7 @@
-//! The web page for operators, and the reports of `liftlock report`. Both use the same code to show
-//! an upgrade.
+//! The web page for operators.
 //!
 //! The coordinator makes the HTML. [`access`] decides who may see the page. [`routes`], [`sign_in`]
-//! and [`orders`] answer the requests of browsers. The other modules only turn views into HTML.
+//! and [`orders`] answer the requests of browsers. [`liftlock_view::html`] turns views into HTML.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -17,22 +16,17 @@ use liftlock_proto::address::CoordinatorUrl;
 use liftlock_proto::v1;
 
 mod access;
-mod chart;
-mod events;
 mod frame;
 mod logs;
-mod node;
 mod orders;
-pub mod report;
 mod routes;
 mod sign_in;
-mod text;
-mod upgrade;
 
 use access::{Access, Visitor};
 pub(crate) use routes::router;
 
-pub use crate::https::is_loopback;
+pub use liftlock_https::is_loopback;
+pub use liftlock_view::html::report;
 
 /// The web page that a running coordinator serves to operators.
 pub(crate) struct Site {

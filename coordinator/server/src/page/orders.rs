@@ -13,14 +13,14 @@ use liftlock_proto::v1::{self, AbortRequest, ResumeRequest, RetryRequest, Rollba
 use liftlock_view::paint::Paint;
 use liftlock_view::preview::{Preview, question, reminder};
 use liftlock_view::rollout::RolloutView;
-use maud::{Markup, html};
+use maud::html;
 use serde::Deserialize;
 
 use super::Site;
 use super::access::Visitor;
 use super::routes::{Failure, static_page};
-use super::text::{output, prose};
 use crate::blocking::blocking;
+use liftlock_view::html::text::output;
 
 /// Parses the name of an order. An order is an operator's command, such as `pause`. `node` is used
 /// only for `retry`. Returns `None` if there is no such order, or if `retry` gets an invalid node
@@ -32,39 +32,6 @@ fn read(name: &str, node: &str) -> Option<Order> {
         "abort" => Some(Order::Abort),
         "retry" => node.parse().ok().map(Order::Retry),
         _ => None,
-    }
-}
-
-/// The buttons at the top of the page retry at most this many nodes. The table has one for each.
-const RETRIES: usize = 3;
-
-/// The buttons that retry a node, and that pause, resume or end the upgrade. A button is shown only
-/// if the coordinator would accept its command now. The way forward comes first.
-pub(crate) fn links(rollout: &RolloutView) -> Markup {
-    let v1::AcceptedOrders { pause, resume, abort, .. } = rollout.accepted;
-    let can_retry = rollout.retry_test();
-    let retries: Vec<_> = rollout.nodes.iter().filter(|node| can_retry(node)).take(RETRIES).collect();
-    let orders = [(resume, "resume", "Resume"), (pause, "pause", "Pause"), (abort, "abort", "End")];
-    html! {
-        @if pause || resume || abort || !retries.is_empty() {
-            nav.orders aria-label="Orders" {
-                @for node in retries {
-                    a.button.forward id={ "first-retry-" (node.name) } href={ "/orders/retry?node=" (node.name) } {
-                        "Retry " (prose(&node.name))
-                    }
-                }
-                @for (_, order, label) in orders.into_iter().filter(|(accepted, ..)| *accepted) {
-                    a.button.forward[order == "resume"] id=(order) href={ "/orders/" (order) } { (label) " the upgrade" }
-                }
-            }
-        }
-    }
-}
-
-/// The button that retries a node.
-pub(crate) fn retry_link(node: &str) -> Markup {
-    html! {
-        a.button id={ "retry-" (node) } href={ "/orders/retry?node=" (node) } { "Retry " (prose(node)) }
     }
 }
 

@@ -27,10 +27,11 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::access::Visitor;
-use super::text::prose;
-use super::upgrade::{Medium, Upgrade};
-use super::{Site, events, frame, logs, node, orders, sign_in};
+use super::{Site, frame, logs, orders, sign_in};
 use crate::blocking::blocking;
+use liftlock_view::html::text::prose;
+use liftlock_view::html::upgrade::{Medium, Upgrade};
+use liftlock_view::html::{STYLE, events, node};
 
 /// The maximum size of a form, in bytes.
 const FORM_BYTES: usize = 4096;
@@ -66,7 +67,7 @@ pub(crate) fn router(site: Arc<Site>) -> Router {
         .route("/orders/{order}", get(orders::ask).post(orders::give))
         .route("/sign-in", get(sign_in::form).post(sign_in::sign_in))
         .route("/sign-out", post(sign_in::sign_out))
-        .route("/style.css", file("text/css; charset=utf-8", frame::STYLE))
+        .route("/style.css", file("text/css; charset=utf-8", STYLE))
         .route("/script.js", file("text/javascript; charset=utf-8", frame::SCRIPT))
         .fallback(|| async { Failure::new(StatusCode::NOT_FOUND, "There is no such page.") })
         .layer(DefaultBodyLimit::max(FORM_BYTES))
@@ -228,7 +229,7 @@ async fn newest(
     headers: HeaderMap,
 ) -> Result<Response, Failure> {
     site.live(visitor, &headers, |site, medium| match site.upgrade(None) {
-        Ok(upgrade) => Ok(upgrade.page(upgrade.state(medium), medium)),
+        Ok(upgrade) => Ok(frame::Page::of(&upgrade, upgrade.state(medium), medium)),
         Err(KeeperError::NotFound(why)) => {
             let content = html! { h1 { "No upgrade" } p { (prose(&why)) } };
             Ok(frame::Page { title: "No upgrade".to_owned(), live: true, upgrades: false, content })
@@ -246,7 +247,7 @@ async fn of_plan(
 ) -> Result<Response, Failure> {
     let plan: PlanId = plan.parse()?;
     site.live(visitor, &headers, move |site, medium| {
-        Ok(site.upgrade(Some(&plan))?.page(plan.to_string(), medium))
+        Ok(frame::Page::of(&site.upgrade(Some(&plan))?, plan.to_string(), medium))
     })
     .await
 }

@@ -11,13 +11,14 @@ use liftlock_proto::workers::Place;
 use liftlock_testing::{assert_has, plan, planned};
 use liftlock_trust::enrollment::CertificateRequest;
 use liftlock_view::history::HistoryView;
+use liftlock_view::html::node;
 use liftlock_view::logs::LogsView;
 use tempfile::TempDir;
 use tower::ServiceExt as _;
 
-use super::upgrade::{Medium, Upgrade};
 use super::*;
 use crate::testing::keeper;
+use liftlock_view::html::upgrade::{Medium, Upgrade};
 
 const OWN: &str = "http://127.0.0.1:7444";
 

@@ -23,12 +23,10 @@ use liftlock_proto::plan::{Plan, Policy};
 use liftlock_proto::printable;
 use liftlock_proto::v1;
 use liftlock_proto::v1::asked::Kind;
-use liftlock_proto::v1::operator_service_client::OperatorServiceClient;
 use liftlock_proto::v1::operator_service_server::OperatorService;
 use liftlock_proto::v1::preview_request::Order as Previewed;
 use liftlock_trust::join_token::JoinToken;
 use prost::Message;
-use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::access::{caller, operator, recheck};
@@ -617,12 +615,6 @@ fn token_entry(id: String, token: TokenRecord) -> v1::TokenEntry {
         scope: token.scope.to_string(),
         ssh_key: token.ssh_key.unwrap_or_default(),
     }
-}
-
-/// A client of this service. It does not limit the size of answers: they grow with the size of the
-/// cluster. The coordinator is trusted, because the user chose it.
-pub fn client(channel: Channel) -> OperatorServiceClient<Channel> {
-    OperatorServiceClient::new(channel).max_decoding_message_size(usize::MAX)
 }
 
 #[cfg(test)]

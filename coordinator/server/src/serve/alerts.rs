@@ -13,7 +13,7 @@ use liftlock_proto::secrets::shown_url;
 use serde::Deserialize;
 
 use crate::blocking::blocking;
-use crate::https::{HttpsError, bearer, client, exchange};
+use liftlock_https::{HttpsError, bearer, client, exchange};
 
 /// The time limit for a request to Prometheus.
 const LIMIT: Duration = Duration::from_secs(10);

@@ -10,7 +10,7 @@ use liftlock_keeper::{CatalogueSource, Fetched};
 use liftlock_proto::secrets::shown_url;
 use liftlock_proto::text_file::{self, NotText};
 
-use crate::https::{HttpsClient, HttpsError, client, exchange};
+use liftlock_https::{HttpsClient, HttpsError, client, exchange};
 
 /// The pause between two attempts to fetch the catalogue.
 const RETRY: Duration = Duration::from_mins(1);

@@ -34,7 +34,7 @@ use tokio::time::timeout;
 use super::hook_socket;
 use super::leftovers::{self, LeftoverError};
 use crate::blocking::blocking;
-use crate::https::{HttpsError, address, bearer, client, refusal};
+use liftlock_https::{HttpsError, address, bearer, client, refusal};
 
 /// The `PATH` of a hook's command.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";

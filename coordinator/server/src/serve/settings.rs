@@ -20,9 +20,9 @@ use serde::{Deserialize, Deserializer};
 use super::ServeError;
 use super::alerts::Prometheus;
 use super::hook_runner::{HookTargets, Hooks};
-use super::names::{Names, bare};
 use super::page::PageSettings;
 use crate::notify::settings::{self as notify, Destination};
+use liftlock_identity::names::{Names, bare};
 
 /// The path of the configuration file if `--config` is not set.
 pub const DEFAULT_CONFIG: &str = "/etc/liftlock/coordinator.toml";

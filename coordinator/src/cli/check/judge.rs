@@ -1,6 +1,5 @@
 //! Turns a survey into the answer of `liftlock check`.
 
-use liftlock_agent_survey::operator::Survey;
 use liftlock_core::cluster::{Fact, RequestedApi};
 use liftlock_core::messages;
 use liftlock_core::plan::check::{Checked, check};
@@ -15,6 +14,7 @@ use liftlock_proto::plan::Policy;
 use liftlock_proto::strategy::Strategy;
 use liftlock_proto::v1::{self, ClusterFacts, GateVerdict};
 use liftlock_proto::version::KubernetesVersion;
+use liftlock_survey::operator::Survey;
 use liftlock_view::check::CheckView;
 
 /// A surveyed cluster and its upgrade.
@@ -41,14 +41,14 @@ impl Case {
         };
         let compatibility = Compatibility::of(table, &installed.into(), &manifests, (from, to));
         let seen = Seen {
-            report: liftlock_keeper::cluster_report(&facts, &facts, ""),
+            report: messages::findings::cluster_report(&facts, &facts, ""),
             requested: requested.map(|all| all.into_iter().map(requested_api).collect()),
             nodes_unread,
             configuration_unread,
             manifests,
             compatibility,
         };
-        Self { server, versions: (from, to), seen, workloads: workloads.map(liftlock_keeper::workloads) }
+        Self { server, versions: (from, to), seen, workloads: workloads.map(messages::workloads) }
     }
 
     /// The answer, and the options that would accept all its problems. There are no such options if a

@@ -9,11 +9,12 @@ use liftlock_proto::address::CoordinatorUrl;
 use liftlock_proto::argv::{Argv, journalctl, systemctl_show_service};
 use liftlock_proto::secrets::toml_error;
 use liftlock_proto::v1::Check;
-use liftlock_server::serve::{DEFAULT_CONFIG, check_configuration};
 use liftlock_view::doctor::{CheckView, Component};
 use serde::Deserialize;
 use tokio::process::Command;
 use tokio::time::timeout;
+
+use crate::cli::daemon;
 
 /// The services of Liftlock that can run on this machine.
 const SERVICES: [&str; 2] = ["liftlock", "liftlock-agent"];
@@ -49,12 +50,11 @@ pub(super) async fn check() -> Vec<CheckView> {
         }
         checks.extend(Check::of_service(service, &shown, "on this machine"));
     }
-    let coordinator = |_: &str| check_configuration().map_err(|error| error.to_string());
     let agent = |text: &str| match toml::from_str::<AgentSettings>(text) {
         Ok(_) => Ok(()),
         Err(error) => Err(format!("{AGENT_CONFIG} is invalid. Cause: {}", toml_error(error))),
     };
-    checks.extend(check_file(DEFAULT_CONFIG, "liftlock", coordinator));
+    checks.extend(daemon::CONFIGURATION.and_then(|(path, validate)| check_file(path, "liftlock", validate)));
     checks.extend(check_file(AGENT_CONFIG, "liftlock-agent", agent));
     checks.into_iter().map(|check| Component::Here.checked(check)).collect()
 }

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use clap::Args;
 use futures::{StreamExt as _, stream};
-use liftlock_agent_survey::operator;
 use liftlock_identity::scope::NodeRole;
 use liftlock_proto::name::{NameError, NodeName};
+use liftlock_survey::operator;
 use liftlock_view::counted;
 use tokio::net::lookup_host;
 

@@ -5,10 +5,10 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use liftlock_https::download;
 use liftlock_identity::files;
 use liftlock_proto::secrets::{shown_url, toml_error};
 use liftlock_proto::text_file;
-use liftlock_server::download::download;
 use liftlock_trust::ssh::{fingerprint, signer};
 use serde::Deserialize;
 use ssh_key::PublicKey;

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use liftlock_agent_survey::operator::Cluster;
 use liftlock_identity::token::MAX_AT_ONCE;
 use liftlock_proto::address::CoordinatorUrl;
 use liftlock_proto::message::without_hints;
@@ -13,6 +12,7 @@ use liftlock_proto::v1::{
     CreateTokenRequest, CreateTokenResponse, CreateTokensRequest, ListNodesRequest, RevokeTokenRequest,
     Subject,
 };
+use liftlock_survey::operator::Cluster;
 use liftlock_trust::join_token::JoinToken;
 use liftlock_view::counted;
 use liftlock_view::format::Format;

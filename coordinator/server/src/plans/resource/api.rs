@@ -19,7 +19,7 @@ use serde_json::Value;
 use super::definition::{API_VERSION, PLURAL};
 use super::event::NAMESPACE;
 use super::kubeconfig::{self, KubeconfigError};
-use crate::https::HttpsError;
+use liftlock_https::HttpsError;
 
 /// The time limit for opening a connection to the API server.
 const CONNECT: Duration = Duration::from_secs(5);

@@ -18,7 +18,7 @@ use rustls_pki_types::pem::PemObject as _;
 use serde::Deserialize;
 use serde_saphyr::Error;
 
-use crate::https;
+use liftlock_https as https;
 
 /// The reason why the kubeconfig cannot be used.
 #[derive(Debug, thiserror::Error)]

@@ -68,7 +68,7 @@ impl Served {
     }
 
     pub(super) async fn operator(&self, identity: &Identity) -> OperatorServiceClient<Channel> {
-        operators::client(self.dial(identity).await)
+        OperatorServiceClient::new(self.dial(identity).await)
     }
 
     async fn token(&self, subject: v1::Subject, name: &str) -> JoinToken {
@@ -534,9 +534,9 @@ async fn web_page_uses_the_configured_certificate() {
     let page = served.operator(&served.local()).await.open_page(wanted).await.unwrap().into_inner();
     assert_eq!(page.certificate_sha256, "", "browsers may know this certificate");
     let url = page.url.replace("127.0.0.1", "localhost") + "/sign-in";
-    let client = crate::https::client(&url.parse().unwrap(), Some(&certificate)).unwrap();
+    let client = liftlock_https::client(&url.parse().unwrap(), Some(&certificate)).unwrap();
     let request = http::Request::get(url).body(String::new()).unwrap();
-    let answer = crate::https::exchange(&client, request, HANDSHAKE, 1024 * 1024).await.unwrap();
+    let answer = liftlock_https::exchange(&client, request, HANDSHAKE, 1024 * 1024).await.unwrap();
     assert_eq!(answer.status(), http::StatusCode::OK);
     assert!(String::from_utf8_lossy(answer.body()).contains("Sign in to Liftlock"));
 }
