@@ -13,6 +13,8 @@ use crate::{ChunkSink, HostResult};
 /// `keys`, `members`, `alarms` and `snapshot`, and the other methods fail.
 #[async_trait]
 pub trait Etcd: Send + Sync {
+    /// The URL at which this client reaches the etcd member on this node.
+    async fn client_url(&self) -> HostResult<String>;
     /// The version and revision of the etcd member on this node.
     async fn head(&self) -> HostResult<EtcdHead>;
     /// Asks this node's etcd member how many keys existed at `revision`.

@@ -227,6 +227,10 @@ fn error(what: &str, endpoint: String, why: String) -> HostError {
 
 #[async_trait]
 impl Etcd for RealEtcd {
+    async fn client_url(&self) -> HostResult<String> {
+        self.endpoint().await
+    }
+
     async fn head(&self) -> HostResult<EtcdHead> {
         let etcd = self.any("cannot read the revision of this node's etcd").await?;
         let mut client = MaintenanceClient::new(etcd.channel.clone());

@@ -93,6 +93,10 @@ impl NodeTwin {
 
 #[async_trait]
 impl Etcd for NodeTwin {
+    async fn client_url(&self) -> HostResult<String> {
+        Ok("https://127.0.0.1:2379".to_owned())
+    }
+
     async fn head(&self) -> HostResult<EtcdHead> {
         let version = self.require_member("cannot read the revision of this node's etcd")?;
         Ok(EtcdHead { version, revision: REVISION })

@@ -129,8 +129,8 @@ async fn installed_playground_runs_the_commands_of_the_readme() {
         assert!(readme.contains(command), "{command}");
         shell(&format!("{line}\n{command} {more}")).await.must_contain(&[expected]);
     }
-    let nodes = shell(&format!("{line}\nliftlock nodes -o json")).await;
-    assert_eq!(nodes.matches("containerd://2.1.4").count(), 5, "{nodes}");
+    let again = shell(&format!("{line}\n! liftlock maintain --runtime 2.1 --dry-run 2>&1")).await;
+    again.must_contain(&["no selected node needs this maintenance"]);
     playground.signal(Signal::SIGTERM).unwrap();
     assert_eq!(playground.ended(LIMIT).await.unwrap(), Some(0), "{}", printed());
     assert_eq!(std::fs::read_dir(&temporary).unwrap().count(), 0, "{}", printed());

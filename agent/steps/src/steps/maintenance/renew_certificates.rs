@@ -12,7 +12,6 @@ use liftlock_agent_engine::step::{Observed, PreState, StepFailure, StepPolicy, S
 use liftlock_agent_host::{HostResult, RunningContainer};
 use liftlock_agent_node::backup::Backup;
 use liftlock_agent_node::certificates::{leaf_files, leaves};
-use liftlock_agent_node::etcd::manifest::client_url;
 use liftlock_agent_node::static_pod::StaticPod;
 use liftlock_agent_node::{control_plane_folders, graceful_shutdown};
 use liftlock_proto::argv;
@@ -156,7 +155,7 @@ async fn prove(cx: &Context) -> Result<(), StepFailure> {
     let (files, layout) = (&cx.host.files, &cx.host.layout);
     let mut servers = vec![(cx.host.kube.own_api_server().await?.address, "apiserver.crt")];
     if let Some(etcd) = read(cx, "etcd").await? {
-        servers.push((client_url(&etcd), "etcd/server.crt"));
+        servers.push((cx.host.etcd.client_url().await?, "etcd/server.crt"));
         let peers = etcd.flag("listen-peer-urls").and_then(|urls| urls.split(',').next());
         servers.extend(peers.map(|url| (url.to_owned(), "etcd/peer.crt")));
     }
