@@ -1,7 +1,7 @@
 #!/bin/sh
 # Installs the program `liftlock` for this user, after it has verified the download. Needs curl and
 # OpenSSH 8.1. LIFTLOCK_BIN names another folder than ~/.local/bin, and LIFTLOCK_MIRROR the address
-# of a copy of the release.
+# or the folder of a copy of the release.
 set -eu
 
 # deploy/release fills these in.
@@ -16,12 +16,22 @@ fail() {
 
 # Some object stores read a plus sign as a space.
 fetch() {
-    curl --fail --silent --show-error --location --output "$1" "$address/$(echo "$1" | sed 's/+/%2B/g')" ||
-        fail "cannot download $address/$1"
+    case $address in
+        file://*) cp "${address#file://}/$1" . ;;
+        *) curl --fail --silent --show-error --location --output "$1" "$address/$(echo "$1" | sed 's/+/%2B/g')" ;;
+    esac || fail "cannot download $address/$1"
 }
 
 main() {
+    [ $# = 0 ] || fail "this script takes no options. LIFTLOCK_BIN names the program's folder, and LIFTLOCK_MIRROR a copy of the release"
     address=${LIFTLOCK_MIRROR:-$ADDRESS}
+    case $address in
+        http://* | https://* | file://*) ;;
+        *)
+            [ -d "$address" ] || fail "LIFTLOCK_MIRROR is neither a folder nor a URL that starts with https:// or http://"
+            address=file://$(cd "$address" && pwd)
+            ;;
+    esac
     for program in curl ssh-keygen tar; do
         command -v "$program" > /dev/null || fail "this machine has no $program. Hint: Install it"
     done
@@ -31,6 +41,8 @@ main() {
     mkdir -p "$folder" "$settings"
     chmod 700 "$settings"
     folder=$(cd "$folder" && pwd)
+    # A run that was killed has left its folder.
+    find "$folder" -maxdepth 1 -type d -name '.liftlock.??????' -exec sh -c 'rm -f "$1"/*; rmdir "$1"' sh {} \;
     # Beside the program, so that a rename replaces it in one step.
     work=$(mktemp -d "$folder/.liftlock.XXXXXX")
     trap 'rm -rf "$work"' EXIT
@@ -48,10 +60,10 @@ main() {
     found=$(sha256sum "$archive" 2> /dev/null || shasum -a 256 "$archive")
     [ "${found%% *}" = "$listed" ] || fail "$address/$archive is damaged or was changed. Nothing was installed"
 
-    tar -xzf "$archive" liftlock
+    tar -xzf "$archive" liftlock || fail "cannot unpack the program into $folder. Nothing was installed. Hint: Check its free space"
     ./liftlock --version > /dev/null || fail "the program does not run on this machine. Nothing was installed"
     # `liftlock install` takes the packages for the nodes from the same place.
-    printf "address = '%s'\nkey = '%s'\n" "$address" "$KEY" > "$settings/release.toml.new"
+    printf 'address = "%s"\nkey = "%s"\n' "$(printf '%s\n' "$address" | sed 's/["\\]/\\&/g')" "$KEY" > "$settings/release.toml.new"
     mv "$settings/release.toml.new" "$settings/release.toml"
     mv liftlock "$folder/liftlock"
     echo "Installed $folder/liftlock $VERSION."
@@ -62,4 +74,4 @@ main() {
 }
 
 # A shell runs nothing of a script whose download has broken off before this line.
-main
+main "$@"

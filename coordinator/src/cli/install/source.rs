@@ -101,7 +101,10 @@ impl SourceArgs {
         let Some(address) = address.or(usual) else {
             return Ok(Source { places, key, name: "the current folder".to_owned() });
         };
-        let place = Place::Web(address.trim_end_matches('/').to_owned());
+        let place = match address.strip_prefix("file://") {
+            Some(folder) => Place::Local(folder.into()),
+            None => Place::Web(address.trim_end_matches('/').to_owned()),
+        };
         let key = key.or(usual_key).ok_or_else(|| {
             CliError::Usage(format!(
                 "there is no key with which to verify the packages at {place}. Hint: Give its makers' public key with \
@@ -272,5 +275,8 @@ mod tests {
             let Source { places, key, .. } = args.source(Some(own.path())).unwrap();
             assert_eq!((places, key), (vec![Place::Web(address.to_owned())], fingerprint(&public).ok()));
         }
+        let copy = SourceArgs { packages: Some("file:///srv/copy".into()), release_key: None };
+        let Source { places, key, .. } = copy.source(Some(own.path())).unwrap();
+        assert_eq!((places, key), (vec![Place::Local("/srv/copy".into())], fingerprint(&public).ok()));
     }
 }
