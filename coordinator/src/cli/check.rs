@@ -18,7 +18,7 @@ use crate::cli::kubeconfig::KubeconfigArgs;
 use crate::cli::output::OutputArgs;
 use crate::cli::target::Target;
 use crate::cli::upgrade_options::UpgradeSpecArgs;
-use crate::cli::{CliContext, next_command};
+use crate::cli::{CliContext, next_command, output};
 
 mod judge;
 
@@ -60,6 +60,7 @@ pub(crate) async fn run(context: &CliContext, args: CheckArgs) -> Result<Exit, C
     let (mut view, options) =
         judge::Case::new(cluster.server, survey, (from, to), &wanted.table).answer(&policy);
     let words = next_command::words();
+    let is_for_document = args.wanted.is_document() && options.as_ref().is_some_and(|all| !all.is_empty());
     view.has_details = args.details;
     view.next_command = match view.result {
         // Options cannot be combined with a document.
@@ -68,6 +69,9 @@ pub(crate) async fn run(context: &CliContext, args: CheckArgs) -> Result<Exit, C
         Outcome::Passed | Outcome::Incomplete => Some(next_command::apply(&words)),
     };
     context.show(&view, args.output)?;
+    if is_for_document {
+        output::note(next_command::ACCEPT_IN_DOCUMENT);
+    }
     Ok(match view.result {
         Outcome::Passed => Exit::Done,
         Outcome::Refused => Exit::Refused,

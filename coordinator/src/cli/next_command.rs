@@ -5,6 +5,10 @@ use liftlock_view::restoration::quoted;
 /// The options that only `check` has, and whether each takes a value.
 const ONLY_OF_CHECK: [(&str, bool); 3] = [("--kubeconfig", true), ("--context", true), ("--details", false)];
 
+/// What to do instead of `--accept`, which cannot be combined with a document.
+pub(super) const ACCEPT_IN_DOCUMENT: &str =
+    "A document takes no --accept. List the gate in its field `spec.policy.accepted` instead.";
+
 /// This command's arguments.
 pub(super) fn words() -> Vec<String> {
     std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect()
@@ -13,7 +17,9 @@ pub(super) fn words() -> Vec<String> {
 /// The same command with more options. It asks before it starts anything, because the operator has not
 /// seen the plan with these options yet.
 pub(super) fn again(words: &[String], options: &[String]) -> String {
-    line(words.iter().chain(options).map(String::as_str).filter(|word| !matches!(*word, "--yes" | "-y")))
+    let (before, after) = words.split_at(words.iter().position(|word| word == "--").unwrap_or(words.len()));
+    let all = before.iter().chain(options).chain(after);
+    line(all.map(String::as_str).filter(|word| !matches!(*word, "--yes" | "-y")))
 }
 
 /// The upgrade that was checked.
@@ -47,5 +53,7 @@ mod tests {
             "liftlock check 1.36 --kubeconfig 'my file' --accept a,b"
         );
         assert_eq!(again(&["apply", "-y", "1.36", "--yes"].map(String::from), &[]), "liftlock apply 1.36");
+        let ended = ["plan", "--", "1.36"].map(String::from);
+        assert_eq!(again(&ended, &["--more".to_owned()]), "liftlock plan --more -- 1.36");
     }
 }

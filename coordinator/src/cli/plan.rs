@@ -81,7 +81,7 @@ pub(crate) fn show(context: &CliContext, view: &PlanAnswerView, args: OutputArgs
 pub(super) fn refuse(
     context: &CliContext,
     what: &str,
-    Planned { view, consent, .. }: &Planned,
+    Planned { order, view, consent, .. }: &Planned,
     args: OutputArgs,
 ) -> Result<Exit, CliError> {
     if args.output != Format::Table {
@@ -91,5 +91,8 @@ pub(super) fn refuse(
     }
     let command = consent.as_ref().map(|options| next_command::again(&next_command::words(), options));
     output::note(refusal::answer(what, view, command.as_deref(), context.error_paint).trim_end());
+    if !order.document.is_empty() && view.refusals.iter().any(|refusal| refusal.acceptable) {
+        output::note(next_command::ACCEPT_IN_DOCUMENT);
+    }
     Ok(Exit::Refused)
 }

@@ -1,6 +1,7 @@
 //! Turns a survey into the answer of `liftlock check`.
 
 use liftlock_core::cluster::{Fact, RequestedApi};
+use liftlock_core::lists::listed_if_any;
 use liftlock_core::messages;
 use liftlock_core::plan::check::{Checked, check};
 use liftlock_core::plan::compatibility::{Compatibility, Table};
@@ -21,6 +22,8 @@ use liftlock_view::check::CheckView;
 pub(super) struct Case {
     server: String,
     versions: (KubernetesVersion, KubernetesVersion),
+    /// The warning about nodes that an earlier upgrade has not reached.
+    behind: Option<String>,
     seen: Seen,
     workloads: Fact<Workloads>,
 }
@@ -40,6 +43,7 @@ impl Case {
             removed_in: one.removed_in.try_into().unwrap_or(u16::MAX),
         };
         let compatibility = Compatibility::of(table, &installed.into(), &manifests, (from, to));
+        let behind = behind(&facts.nodes, from);
         let seen = Seen {
             report: messages::findings::cluster_report(&facts, &facts, ""),
             requested: requested.map(|all| all.into_iter().map(requested_api).collect()),
@@ -48,7 +52,7 @@ impl Case {
             manifests,
             compatibility,
         };
-        Self { server, versions: (from, to), seen, workloads: workloads.map(messages::workloads) }
+        Self { server, versions: (from, to), behind, seen, workloads: workloads.map(messages::workloads) }
     }
 
     /// The answer, and the options that would accept all its problems. There are no such options if a
@@ -62,6 +66,7 @@ impl Case {
         let (gates, unchecked, forecast) = self.judge(policy);
         let compatibility = self.seen.compatibility.into();
         let mut view = CheckView::new(self.server, self.versions, gates, unchecked, forecast, compatibility);
+        view.compatibility.warnings.extend(self.behind);
         view.eventual = eventual.map(Into::into);
         (view, wider.map(|wider| consent::options(policy, &wider)))
     }
@@ -78,24 +83,54 @@ impl Case {
             (None, _) => Err(self.seen.nodes_unread.clone().unwrap_or_default()),
             (Some(path), Ok(workloads)) => Ok(forecast(path, workloads)),
         };
-        gates.push(match met.as_ref().map(|met| met.refusals(policy)) {
+        let unless_accepted =
+            |verdict| if policy.accepts(DRAIN_WILL_HALT.name) { Verdict::Accepted } else { verdict };
+        // A halt that the operator has accepted must still be shown.
+        gates.push(match met.as_ref().map(|met| met.refusals(&Policy::default())) {
             Ok(halts) if halts.is_empty() => (&DRAIN_WILL_HALT, Verdict::Passed, Vec::new()),
-            Ok(halts) => {
-                (&DRAIN_WILL_HALT, Verdict::Refused, halts.into_iter().map(|halt| halt.message).collect())
-            }
-            Err(why) => {
-                let verdict =
-                    if policy.accepts(DRAIN_WILL_HALT.name) { Verdict::Accepted } else { Verdict::Unknown };
-                (
-                    &DRAIN_WILL_HALT,
-                    verdict,
-                    vec![format!("it is unknown what the drains would do. Cause: {why}")],
-                )
-            }
+            Ok(halts) => (
+                &DRAIN_WILL_HALT,
+                unless_accepted(Verdict::Refused),
+                halts.into_iter().map(|halt| halt.message).collect(),
+            ),
+            Err(why) => (
+                &DRAIN_WILL_HALT,
+                unless_accepted(Verdict::Unknown),
+                vec![format!("it is unknown what the drains would do. Cause: {why}")],
+            ),
         });
         let forecast = path.filter(|_| met.is_ok()).map(|path| messages::forecast(met, durations(&path, [])));
         let gates = gates.into_iter().map(messages::gate).collect();
         let unchecked = unchecked.into_iter().map(|gate| gate.name).collect();
         (gates, unchecked, forecast)
+    }
+}
+
+fn behind(nodes: &[v1::ClusterNode], from: KubernetesVersion) -> Option<String> {
+    let is_behind = |node: &&v1::ClusterNode| {
+        node.kubelet_version.parse().is_ok_and(|kubelet: KubernetesVersion| kubelet.minor < from.minor)
+    };
+    let names = listed_if_any(nodes.iter().filter(is_behind).map(|node| &node.name))?;
+    Some(format!(
+        "the upgrade to {} has not reached {names}. Hint: If `liftlock status` shows a rollout, finish that first",
+        from.minor_name()
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_with_an_older_minor_version_are_named() {
+        let node = |(name, version): (&str, &str)| v1::ClusterNode {
+            name: name.to_owned(),
+            kubelet_version: version.to_owned(),
+            ..Default::default()
+        };
+        let (nodes, from) =
+            ([("cp1", "v1.36.1"), ("w1", "v1.35.3")].map(node), KubernetesVersion::new(1, 36, 2));
+        assert!(behind(&nodes, from).unwrap().starts_with("the upgrade to v1.36 has not reached w1. "));
+        assert_eq!(behind(&nodes[..1], from), None);
     }
 }

@@ -58,6 +58,9 @@ async fn check_and_plan_make_the_same_forecast() {
     assert_eq!((checked.code, planned.code), (3, 3));
     assert_eq!(gates, ["api-outage", "drain-will-halt"]);
     assert_eq!(findings, serde_json::from_str::<Value>(&planned.stdout).unwrap()["forecast"]["findings"]);
+    let accepted =
+        ["check", "1.31", "--kubeconfig", admin.as_str(), "--accept", "api-outage,drain-will-halt"];
+    run(&fleet, &accepted).await.must_contain(&["Accepted", "drain-will-halt: ", "debug"]);
 }
 
 #[tokio::test]

@@ -95,6 +95,14 @@ fn add_ons(table: &Table, workloads: &[InstalledWorkload], from: u16, stops: &[u
     table.add_ons.iter().flat_map(of_entry).collect()
 }
 
+/// Only a registry's name has a dot or a port before the first slash.
+fn without_registry(repository: &str) -> &str {
+    repository
+        .split_once('/')
+        .filter(|(first, _)| first.contains(['.', ':']))
+        .map_or(repository, |(_, rest)| rest)
+}
+
 impl Entry {
     /// Each version that runs, with its first workload. Labels count only if no tag is a release.
     fn versions<'a>(&self, workloads: &'a [InstalledWorkload]) -> BTreeMap<&'a str, &'a str> {
@@ -115,7 +123,7 @@ impl Entry {
     fn has_image(&self, repository: &str) -> bool {
         let letters = |text: &str| text.to_lowercase().replace(|c: char| !c.is_alphanumeric(), "");
         let (last, joined) = (repository.rsplit('/').next(), repository.replace('/', "-"));
-        self.images.iter().any(|own| {
+        self.images.iter().map(|own| without_registry(image::repository(own))).any(|own| {
             let folders = joined.strip_suffix(&own.replace('/', "-"));
             folders.is_some_and(|folders| folders.is_empty() || folders.ends_with('-'))
                 || (own.rsplit('/').next() == last

@@ -21,7 +21,7 @@ pub struct Table {
 #[serde(deny_unknown_fields)]
 pub(super) struct Entry {
     pub(super) name: String,
-    /// Repositories without their registry.
+    /// A registry or a tag in these names does not count.
     #[serde(default)]
     pub(super) images: Vec<String>,
     #[serde(default)]

@@ -105,6 +105,13 @@ fn operators_file_replaces_entries_and_may_be_saved_on_windows() {
 }
 
 #[test]
+fn operators_file_may_name_an_image_with_its_registry_and_tag() {
+    let file = FILE.replace("shop/controller", "registry.example/shop/controller:v1");
+    let table = Table::built_in().with(file.as_bytes()).unwrap();
+    assert_eq!(add_ons(&table, &[with_image("shop/controller:v1.2.0")], 31, &[32]).len(), 1);
+}
+
+#[test]
 fn mistakes_in_an_operators_file_are_named() {
     for (right, wrong, why) in [
         ("1.30-1.31", "1.31-1.30", "ends before it begins"),

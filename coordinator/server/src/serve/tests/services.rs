@@ -68,7 +68,7 @@ impl Served {
     }
 
     pub(super) async fn operator(&self, identity: &Identity) -> OperatorServiceClient<Channel> {
-        OperatorServiceClient::new(self.dial(identity).await)
+        OperatorServiceClient::new(self.dial(identity).await).max_decoding_message_size(usize::MAX)
     }
 
     async fn token(&self, subject: v1::Subject, name: &str) -> JoinToken {
