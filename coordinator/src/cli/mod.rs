@@ -103,6 +103,10 @@ pub struct Cli {
 
 /// A subcommand of `liftlock`.
 #[derive(Debug, Subcommand)]
+#[cfg_attr(
+    not(feature = "daemon"),
+    expect(clippy::large_enum_variant, reason = "the program parses one verb")
+)]
 pub enum Verb {
     /// A subcommand for operators.
     #[command(flatten)]
