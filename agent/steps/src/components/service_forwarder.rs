@@ -1,10 +1,8 @@
-//! Waits until the cluster's Service proxy has reconnected to a restarted API server. This wait is
-//! needed only if another program, such as the network plugin, replaces kubeadm's kube-proxy.
+//! Waits until the programs that forward traffic to pods have reconnected to a restarted API server.
 //!
-//! The API server tells the proxy which pods belong to a Service. After an outage of the API
-//! server, the proxy may take two minutes to reconnect. Until then it keeps sending requests to
-//! pods that were evicted in the meantime. kubeadm's kube-proxy does not need this wait: the
-//! upgrade replaces its pods, and the new pods connect at once.
+//! The API server tells kube-proxy, its replacements and ingress controllers which pods belong to a
+//! Service. After an outage of the API server, they may take two minutes to reconnect. Until then they
+//! keep sending requests to pods that were evicted in the meantime. Nothing shows that they are back.
 
 use std::time::Duration;
 
@@ -15,8 +13,7 @@ use liftlock_agent_node::kubeadm_addons::KUBE_PROXY;
 use super::static_pods::name_of;
 use crate::progress::api::retry_transient;
 
-/// Some clusters use another Service proxy instead of kube-proxy. This is how long that proxy may
-/// take to reconnect after a restart of the API server.
+/// How long a forwarder may take to reconnect after a restart of the API server.
 ///
 /// The limit allows 15 s for the API server to start, and 60 s for each of two attempts to
 /// reconnect. After a long outage, client-go waits up to 60 s between attempts
@@ -31,20 +28,28 @@ const WITHOUT_OUTAGE: usize = 3;
 /// an upgrade of the kubelet, and etcd may start later than the API server.
 const API: [&str; 2] = ["etcd", "kube-apiserver"];
 
-/// Some clusters use another Service proxy instead of kube-proxy. This function gives that proxy
-/// time to reconnect: it waits until this node's API server has run for [`RECONNECTS_WITHIN`].
+/// The pods that are about to be evicted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Evicted {
+    /// Only pods of `kube-system`, as is usual on a control plane.
+    SystemPods,
+    /// Any pods, also those of the nodes that follow.
+    Apps,
+}
+
+/// Waits until this node's API server has run for [`RECONNECTS_WITHIN`].
 ///
-/// The function returns at once if the node is a worker, if the cluster has kubeadm's kube-proxy,
-/// if the cluster has only one node, or if the API has stayed available.
-pub(crate) async fn wait_until_reconnected(cx: &Context) -> HostResult<()> {
+/// The function returns at once if the node is a worker, if the cluster has only one node, or if the
+/// API has stayed available.
+pub(crate) async fn wait_until_reconnected(cx: &Context, evicted: Evicted) -> HostResult<()> {
     loop {
-        let left = time_left(cx).await?;
+        let left = time_left(cx, evicted).await?;
         if left.is_zero() {
             return Ok(());
         }
         let line = format!(
-            "waiting {} s for the cluster's kube-proxy replacement to reconnect to the restarted API \
-             server. Note: Without this wait, Services could send traffic to evicted pods",
+            "waiting {} s for Service proxies and ingress controllers to reconnect to the restarted API \
+             server. Note: Without this wait, they could send traffic to evicted pods",
             left.as_millis().div_ceil(1000)
         );
         cx.reporter.waiting(cx.step, &line);
@@ -52,25 +57,32 @@ pub(crate) async fn wait_until_reconnected(cx: &Context) -> HostResult<()> {
     }
 }
 
-/// Whether [`wait_until_reconnected`] would return at once.
+/// Whether any pod may be evicted without a wait.
 pub(crate) async fn has_reconnected(cx: &Context) -> HostResult<bool> {
-    Ok(time_left(cx).await?.is_zero())
+    Ok(time_left(cx, Evicted::Apps).await?.is_zero())
 }
 
-/// Returns how much longer the agent must wait for the Service proxy to reconnect to the API
-/// server. The wait counts from the last start of etcd or the API server on this node. Restarting
-/// the agent does not reset the wait.
-async fn time_left(cx: &Context) -> HostResult<Duration> {
+/// The wait counts from the last start of etcd or the API server on this node, so a restart of the
+/// agent does not reset it.
+async fn time_left(cx: &Context, evicted: Evicted) -> HostResult<Duration> {
     let left = until_all_have_reconnected(cx).await?;
-    if left.is_zero() || retry_transient(cx, || KUBE_PROXY.read(&cx.host)).await?.is_some() {
-        return Ok(Duration::ZERO);
+    if left.is_zero() {
+        return Ok(left);
     }
     let nodes = retry_transient(cx, || cx.host.kube.nodes()).await?;
-    // A client that finds another server at its first attempt does not back off.
-    let had_no_outage = nodes.iter().filter(|node| node.control_plane).count() >= WITHOUT_OUTAGE
-        && cx.host.has_detour(Around::ApiServer).await;
-    // In a single-node cluster, the evicted pods have no other node to run on.
-    Ok(if had_no_outage || nodes.len() == 1 { Duration::ZERO } else { left })
+    let has_kube_proxy = retry_transient(cx, || KUBE_PROXY.read(&cx.host)).await?.is_some();
+    let is_needless = match nodes.iter().filter(|node| node.control_plane).count() {
+        // The evicted pods have no other node to run on.
+        _ if nodes.len() == 1 => true,
+        // kubeadm has just replaced kube-proxy, and the new pods have connected at once. That no longer
+        // holds for the next node, because a new kubelet restarts the API server again.
+        1 => has_kube_proxy && evicted == Evicted::SystemPods,
+        // A client that finds another server at its first attempt does not back off. kube-proxy uses the
+        // load balancer, but its replacement may know only this node.
+        WITHOUT_OUTAGE.. => has_kube_proxy || cx.host.has_detour(Around::ApiServer).await,
+        _ => false,
+    };
+    Ok(if is_needless { Duration::ZERO } else { left })
 }
 
 /// How much longer the clients of this node's API server may need to notice its last start.

@@ -123,39 +123,43 @@ fn last_node_of_a_cluster_without_workers_waits_for_the_new_kube_proxy() {
     }
 }
 
-/// Restarts the API server of a cluster with one control plane. Then waits 40 s, so that everything
-/// except the Service proxy is ready, and runs `step`. Returns the time from the restart to the end
-/// of the step.
-fn ended_after_restart(step: &Step, workers: usize, has_kube_proxy: bool) -> Duration {
-    let twin = Twin::new(shape(1, workers));
-    if !has_kube_proxy {
-        let path = "/apis/apps/v1/namespaces/kube-system/daemonsets/kube-proxy";
-        assert!(twin.world().cluster.stored.remove(path));
-    }
-    twin.world().cluster.add_pod("app", "cp1", |_| {});
-    let mut leased = Leased::new(&twin, "cp1", Role::FirstControlPlane);
+/// Restarts an API server, and runs `step` 40 s later, when everything but the forwarders is ready. The
+/// node has a pod in `namespace`. Returns whether the step has waited for the forwarders.
+fn waits_after_restart(step: &Step, twin: &Twin, namespace: &str) -> bool {
+    twin.world().cluster.add_pod("app", "cp1", |pod| namespace.clone_into(&mut pod.namespace));
+    let mut leased = Leased::new(twin, "cp1", Role::FirstControlPlane);
     let restarted = twin.world().now();
     leased.meddle(|machine| machine.containers.remove("kube-apiserver"));
     twin.settle(Duration::from_secs(40));
     assert_eq!(leased.carry(step), End::Done, "{}", step.name());
-    leased.since(restarted)
+    let ended = leased.since(restarted).as_secs();
+    assert!(!(60..135).contains(&ended), "{}: {ended} s", step.name());
+    ended >= 135
 }
 
-/// Returns `drain` and `verify-node`. After a restart of the API server, both steps must wait until
-/// the Service proxy has reconnected. Otherwise Services could send traffic to evicted pods.
 /// `verify-node` evicts no pods, but the next node's drain may follow at once.
-fn steps_before_evictions() -> [Step; 2] {
-    [drain_step(), Step::VerifyNode { version: FROM }]
-}
-
-/// This cluster uses a replacement for kube-proxy. After the API server restarts, the replacement
-/// may need two minutes to reconnect and see the current pods.
 // Invariant: DRAIN-4
 #[test]
-fn evictions_are_delayed_after_an_api_server_restart_if_the_cluster_has_no_kube_proxy() {
-    for step in steps_before_evictions() {
-        let ended = ended_after_restart(&step, 1, false);
-        assert!(ended > Duration::from_mins(2), "{}: {ended:?}", step.name());
+fn evictions_are_delayed_after_an_outage_of_the_api() {
+    for (control_planes, workers, has_kube_proxy, namespace, expected) in [
+        (1, 1, true, "shop", [true, true]),
+        (1, 1, true, "kube-system", [false, true]),
+        (1, 1, false, "kube-system", [true, true]),
+        (2, 1, true, "kube-system", [true, true]),
+        (3, 1, false, "shop", [true, true]),
+        (3, 1, true, "shop", [false, false]),
+        (1, 0, false, "shop", [false, false]),
+    ] {
+        let waits = [drain_step(), Step::VerifyNode { version: FROM }].map(|step| {
+            let twin = Twin::new(shape(control_planes, workers));
+            let kube_proxy = "/apis/apps/v1/namespaces/kube-system/daemonsets/kube-proxy";
+            assert!(has_kube_proxy || twin.world().cluster.stored.remove(kube_proxy));
+            waits_after_restart(&step, &twin, namespace)
+        });
+        assert_eq!(
+            waits, expected,
+            "{control_planes} + {workers}, {namespace}, kube-proxy: {has_kube_proxy}"
+        );
     }
 }
 
@@ -166,19 +170,7 @@ fn cluster_without_kube_proxy_does_not_wait_if_other_api_servers_have_taken_the_
     let mut leased = Leased::new(&twin, "cp1", Role::FirstControlPlane);
     leased.carry_all();
     leased.reported("passing this node's API clients");
-    assert!(!leased.log.lines().concat().contains("kube-proxy replacement"));
-}
-
-/// The test also covers a single-node cluster without kube-proxy. There, a restart of the API
-/// server must not delay evictions either.
-#[test]
-fn api_server_restart_does_not_delay_evictions_if_the_cluster_uses_kube_proxy() {
-    for step in steps_before_evictions() {
-        for (workers, has_kube_proxy) in [(1, true), (0, false)] {
-            let ended = ended_after_restart(&step, workers, has_kube_proxy);
-            assert!(ended < Duration::from_mins(1), "{}: {ended:?}", step.name());
-        }
-    }
+    assert!(!leased.log.lines().concat().contains("ingress controllers to reconnect"));
 }
 
 #[test]

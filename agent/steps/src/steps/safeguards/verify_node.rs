@@ -5,8 +5,7 @@
 //! - The new kubelet has restarted the static pods, and etcd still has its data.
 //! - kube-controller-manager and kube-scheduler have leaders.
 //! - In a cluster without workers, the new kube-proxy runs.
-//! - If the cluster uses another program instead of kube-proxy, this program has reconnected to the
-//!   API server.
+//! - After an outage of the API, the programs that forward traffic to pods have reconnected.
 //!
 //! These conditions must be true before the next node is drained. They are checked on the control
 //! plane, because a worker has no permission to check them.
@@ -21,8 +20,9 @@ use liftlock_agent_host::HostResult;
 use liftlock_agent_node::backup::Backup;
 use liftlock_proto::version::KubernetesVersion;
 
+use crate::components::service_forwarder::{self, Evicted};
 use crate::components::static_pods::{self, Manifest, OldContainers};
-use crate::components::{controllers, kubelet, service_forwarder};
+use crate::components::{controllers, kubelet};
 use crate::disturbance::{Disturbance, verify_data};
 use crate::progress::api::retry_transient;
 use crate::progress::earlier_steps::RESTART_KUBELET;
@@ -114,7 +114,7 @@ impl StepRunner for VerifyNode {
             return Ok(());
         }
         controllers::wait_for_leaders(cx).await?;
-        service_forwarder::wait_until_reconnected(cx).await?;
+        service_forwarder::wait_until_reconnected(cx, Evicted::Apps).await?;
         Ok(kubelet::wait_until_ready(cx, version).await?)
     }
 }
