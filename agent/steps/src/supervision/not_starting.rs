@@ -13,6 +13,10 @@ use crate::components::static_pods::{self, name_of, path_of};
 /// How long journalctl may take.
 const JOURNAL: Duration = Duration::from_secs(5);
 
+/// A kubelet of another minor version starts the static pods anew while their old containers still hold
+/// the ports. It tries again after 10 s and after 20 s more.
+const PORTS_ARE_FREE_WITHIN: Duration = Duration::from_mins(1);
+
 /// Records the pods that fail before the plan has changed anything. They explain nothing.
 pub(crate) async fn record_known(cx: &Context, backup: &Folder) -> HostResult<()> {
     let failed = cx.host.runtime.failed_starts().await.unwrap_or_default();
@@ -41,6 +45,9 @@ pub(crate) async fn find(cx: &Context) -> Option<String> {
         Ok(failed) => failed,
         Err(error) => return Some(format!("the container runtime does not answer. Cause: {error}")),
     };
+    if cx.host.commands.unit_state("kubelet.service").await.ok()?.age < PORTS_ARE_FREE_WITHIN {
+        failed.retain(|one| !one.error.contains("address already in use"));
+    }
     failed.extend(without_container(cx).await);
     failed.first()?;
     // Steps wait for these pods, so an old failure of theirs counts too.

@@ -140,6 +140,20 @@ fn pod_that_failed_before_the_upgrade_is_not_blamed() {
 }
 
 #[test]
+fn port_in_use_is_quoted_only_once_a_new_kubelet_has_had_time_to_stop_the_old_pods() {
+    let mut leased = alone();
+    leased.carry_until("verify-node");
+    let cx = leased.context(&leased.step("verify-node"));
+    for (later_s, is_quoted) in [(0, false), (60, true)] {
+        leased.twin.settle(Duration::from_secs(later_s));
+        let error = "listen tcp 10.0.0.1:2380: bind: address already in use".to_owned();
+        leased.meddle(|machine| machine.backing_off.insert("etcd".to_owned(), error));
+        let Outcome::Done(found) = leased.twin.drive(not_starting::find(&cx)) else { panic!("no answer") };
+        assert_eq!(found.is_some(), is_quoted, "{found:?}");
+    }
+}
+
+#[test]
 fn scheduler_that_failed_before_the_backup_is_quoted() {
     let leased = alone();
     leased.meddle(|machine| machine.backing_off.insert("kube-scheduler".to_owned(), "bad flag".to_owned()));
