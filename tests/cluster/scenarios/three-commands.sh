@@ -3,8 +3,16 @@
 ABOUT="the nodes have only sshd: check, install and apply, as in the README; also an install that is killed, a node that is away, and uninstall"
 CONTROL_PLANES=3 WORKERS=2 SIGNED=yes SLOW_APPS=yes MUST_ANSWER=(pair single)
 
+# No SHA256SUMS lists these packages.
+damaged_package_is_refused() {
+  on operator sh -c 'cp -r /srv/liftlock /srv/damaged && truncate --size -100K /srv/damaged/liftlock-agent_*.deb'
+  ends_with 1 "is damaged" install_ --sign "$KEY" --packages /srv/damaged --yes
+  lacks liftlock on cp1 dpkg-query --show || die "cp1 has got a package"
+}
+
 before() {
   ends_with 0 "nothing that prevents" liftlock check "${TO%.*}"
+  damaged_package_is_refused
 
   install_ --sign "$KEY" --yes &
   within 60 "the first package on cp2" has_package cp2

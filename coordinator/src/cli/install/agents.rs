@@ -29,7 +29,7 @@ const PAUSE: Duration = Duration::from_millis(300);
 /// What is missing on one node.
 pub(super) struct Work<'a> {
     pub(super) node: &'a Node,
-    machine: &'a Machine,
+    pub(super) machine: &'a Machine,
     pub(super) package: Option<&'a Listed>,
     /// The changes of the signing keys, in words.
     keys: Vec<String>,

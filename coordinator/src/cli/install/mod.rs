@@ -111,12 +111,11 @@ pub(crate) async fn run(context: &CliContext, args: InstallArgs) -> Result<Exit,
         own_key.as_ref().filter(|key| known_key.is_none_or(|known| known.fingerprint != key.fingerprint));
     let package = coordinator.package(&packages)?;
     // A damaged package must fail before any machine changes.
-    let files = package.into_iter().chain(work.iter().filter_map(|work| work.package));
-    for (place, file) in files.map(|file| (&file.place, file)).collect::<BTreeMap<_, _>>() {
-        packages.verified(file).await.map_err(CliError::Failed)?;
-        if file.sha256.is_none() {
-            output::note(&format!("{place} is not verified, because no SHA256SUMS in its folder lists it."));
-        }
+    let of_agents = work.iter().filter_map(|work| Some((work.package?, work.machine)));
+    let files = package.zip(coordinator.bare_machine()).into_iter().chain(of_agents);
+    let files: BTreeMap<_, _> = files.map(|(file, machine)| (&file.place, (file, machine))).collect();
+    for (file, machine) in files.into_values() {
+        packages.check(&site.ssh, machine, file).await.map_err(CliError::Failed)?;
     }
     let mut lines = Vec::from_iter(coordinator.work(package, &login));
     lines.extend(

@@ -10,6 +10,7 @@ use super::machines::Machine;
 use super::source::{Listed, Place, Source};
 use super::ssh::Ssh;
 use super::state::State;
+use crate::cli::output;
 
 /// No package of Liftlock comes near this size, in bytes.
 const LARGEST: usize = 512 << 20;
@@ -79,11 +80,25 @@ impl Packages {
         Ok(State::parse(&answer).configuration)
     }
 
+    /// Fails if `file` is damaged. If it has no listed checksum, a machine that needs it tries to unpack it.
+    pub(super) async fn check(&self, ssh: &Ssh, machine: &Machine, file: &Listed) -> Result<(), String> {
+        let (content, place) = (self.verified(file).await?, &file.place);
+        if file.sha256.is_some() {
+            return Ok(());
+        }
+        let damage = ssh.run(&machine.host, &["damage", &content.1], &content.0).await;
+        let damage =
+            damage.map_err(|why| format!("cannot check {place} on {}. Cause: {why}", machine.host))?;
+        if !damage.is_empty() {
+            let why = String::from_utf8_lossy(&damage);
+            return Err(format!("{place} is damaged. Cause: {}. Hint: Get the package again", why.trim()));
+        }
+        output::note(&format!("{place} is not verified, because no SHA256SUMS in its folder lists it."));
+        Ok(())
+    }
+
     /// Reads a file once, and fails unless it has its listed checksum.
-    pub(super) async fn verified(
-        &self,
-        Listed { place, sha256: listed, .. }: &Listed,
-    ) -> Result<Content, String> {
+    async fn verified(&self, Listed { place, sha256: listed, .. }: &Listed) -> Result<Content, String> {
         if let Some(known) = self.read.borrow().get(place) {
             return Ok(Rc::clone(known));
         }
