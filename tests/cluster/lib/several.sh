@@ -5,13 +5,19 @@
 #   NAME.log    what the scenario printed
 #   NAME.logs/  the logs of its cluster, if the scenario failed
 
-scenario_check() { [ -f "$HERE/scenarios/$1.sh" ] || die "there is no scenario $1: see tests/cluster/run --list"; } # NAME
+scenario_check() { # NAME[+NAME...]
+  local name
+  for name in ${1//+/ }; do
+    [ -f "$HERE/scenarios/$name.sh" ] || die "there is no scenario $name: see tests/cluster/run --list"
+  done
+}
 
 # scenario_names all|NAME,...: prints each name once
 scenario_names() {
   if [ "$1" = all ]; then
     # The longest scenarios start first, so that they do not run alone at the end.
-    basename --suffix=.sh power-cuts life three-stops coredns-unready "$HERE"/scenarios/*.sh
+    basename --suffix=.sh power-cuts life three-stops "${SHARED[@]}" "$HERE"/scenarios/*.sh |
+      grep --invert-match --line-regexp --fixed-strings "$(printf '%s\n' "${SHARED[@]}" | tr + '\n')"
   else
     tr , '\n' <<< "$1"
   fi | awk '!seen[$0]++'
