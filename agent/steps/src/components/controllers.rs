@@ -9,7 +9,7 @@ use liftlock_agent_engine::step::StepFailure;
 use liftlock_agent_host::{HostResult, PodState};
 use liftlock_proto::kube_proxy::MAX_NODES_TO_WAIT_FOR;
 
-use super::service_forwarder::{self, Evicted};
+use super::service_forwarder::Evicted;
 use super::static_pods::{self, Manifest};
 
 /// The components that elect a leader. Only the leader is active, and the other instances are on
@@ -77,20 +77,15 @@ const KUBE_PROXY: Duration = Duration::from_mins(1);
 /// A drain waits for the new kube-proxy pods before it evicts the pods in `going`. Returns the
 /// number of nodes above which it skips this wait, and the timeout.
 fn kube_proxy_wait_limits(going: &[PodState]) -> (u32, Duration) {
-    let few = match evicted(going) {
+    let few = match Evicted::of(going) {
         Evicted::Apps => MAX_NODES_TO_WAIT_FOR,
         Evicted::SystemPods => FEW_NODES_WITHOUT_APPS,
     };
     (few, KUBE_PROXY * (few + 1))
 }
 
-fn evicted(going: &[PodState]) -> Evicted {
-    if going.iter().all(|pod| pod.namespace == "kube-system") { Evicted::SystemPods } else { Evicted::Apps }
-}
-
 /// Waits until Services can send traffic to the pods that replace evicted ones. This requires that
-/// the controllers have leaders and that every node runs the new kube-proxy. After an outage of the
-/// API, the programs that forward traffic must also have reconnected.
+/// the controllers have leaders and that every node runs the new kube-proxy.
 ///
 /// From 1.28 on, kubeadm replaces kube-proxy when it upgrades the last control plane. Earlier
 /// releases replace kube-proxy when they upgrade the first control plane. A node without a running
@@ -122,7 +117,6 @@ pub(crate) async fn wait_until_services_follow(
                  continues anyway",
             );
         }
-        service_forwarder::wait_until_reconnected(cx, evicted(going)).await?;
     }
     Ok(())
 }

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use liftlock_agent_engine::context::{Context, TimeSpent};
-use liftlock_agent_host::{Around, HostResult, RunningContainer};
+use liftlock_agent_host::{Around, HostResult, PodState, RunningContainer};
 use liftlock_agent_node::kubeadm_addons::KUBE_PROXY;
 
 use super::static_pods::name_of;
@@ -35,6 +35,12 @@ pub(crate) enum Evicted {
     SystemPods,
     /// Any pods, also those of the nodes that follow.
     Apps,
+}
+
+impl Evicted {
+    pub(crate) fn of(going: &[PodState]) -> Self {
+        if going.iter().all(|pod| pod.namespace == "kube-system") { Self::SystemPods } else { Self::Apps }
+    }
 }
 
 /// Waits until this node's API server has run for [`RECONNECTS_WITHIN`].

@@ -17,6 +17,7 @@ use liftlock_proto::message;
 use liftlock_proto::plan::Policy;
 use liftlock_proto::v1::{DrainPhase, SparedPod};
 
+use crate::components::service_forwarder::{self, Evicted};
 use crate::components::{controllers, kubelet};
 use crate::kubeadm::traces::has_cluster_files;
 use crate::node_proof;
@@ -491,7 +492,7 @@ impl StepRunner for Drain {
 
     async fn run(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
         let (clock, half) = (&cx.host.clock, self.timeout / 2);
-        let deadline = clock.monotonic() + self.timeout;
+        let mut deadline = clock.monotonic() + self.timeout;
         self.require_another_node(cx).await?;
         let all = pods(cx).await?;
         let shares_volumes = all.iter().any(|pod| pod.has_claims && self.fate(pod) == Fate::Left);
@@ -508,8 +509,12 @@ impl StepRunner for Drain {
         }
         if !going.is_empty() {
             controllers::wait_until_services_follow(cx, &going, half).await?;
+            // This wait can be longer than the whole time limit, and no workload is to blame for it.
+            let began = clock.monotonic();
+            service_forwarder::wait_until_reconnected(cx, Evicted::of(&going)).await?;
+            deadline += clock.monotonic().saturating_sub(began);
         }
-        // These waits count towards the time limit, but the evictions get at least half of it.
+        // The other waits count towards the time limit, but the evictions get at least half of it.
         let deadline = deadline.max(clock.monotonic() + half);
         if cx.timed(TimeSpent::Wait, self.evict_all(cx, deadline)).await? || pre.is_null() {
             return Ok(());
