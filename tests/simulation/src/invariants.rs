@@ -46,6 +46,9 @@ pub(super) struct State {
     /// The state of the newest rollout, as the coordinator's store has recorded it.
     pub(super) leases: LeaseInvariants,
     wanted: Option<Wanted>,
+    /// Whether the new machine of a replacement was Ready while the old node worked.
+    new_was_ready: bool,
+    old_has_begun_to_leave: bool,
     /// How often each kind of fault has occurred.
     pub(super) struck: BTreeMap<&'static str, u64>,
     /// The faults that are scheduled for agents. Each fault is triggered at a certain point in the
@@ -532,9 +535,14 @@ impl State {
         {
             self.broken(Invariant::Quorum, format!("{node}: {change}: {seen}"));
         }
-        let leaves = node == old && change.starts_with("start `kubeadm reset");
-        let there = world.cluster.nodes.get(NEW).is_some_and(|new| new.ready);
-        if leaves && !there {
+        if node != old || self.old_has_begun_to_leave {
+            return;
+        }
+        // A worker cannot see other Nodes, so it cannot notice that the new one fails during its drain.
+        self.new_was_ready |= world.cluster.nodes.get(NEW).is_some_and(|new| new.ready);
+        self.old_has_begun_to_leave = change.starts_with("start `kubeadm reset");
+        let lacks_member = members.iter().any(|member| member == NEW) && !runs(NEW);
+        if self.old_has_begun_to_leave && (lacks_member || !self.new_was_ready) {
             self.broken(Invariant::NewBeforeOld, format!("{node}: {change}, but {NEW} is not Ready"));
         }
     }

@@ -13,6 +13,7 @@ pub(crate) struct Earlier<State>(&'static str, PhantomData<State>);
 
 /// Captures the workloads that it displaces. A plain drain and earlier releases capture none.
 pub(crate) const DRAIN: Earlier<Option<Vec<WorkloadHealth>>> = Earlier("drain", PhantomData);
+pub(crate) const ETCD_SNAPSHOT: Earlier<()> = Earlier("etcd-snapshot", PhantomData);
 /// Starts only if the operator has left the external etcd to Liftlock.
 pub(crate) const EXTERNAL_ETCD_SNAPSHOT: Earlier<()> = Earlier("external-etcd-snapshot", PhantomData);
 pub(crate) const KUBEADM_JOIN: Earlier<()> = Earlier("kubeadm-join", PhantomData);

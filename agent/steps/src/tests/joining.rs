@@ -234,6 +234,20 @@ fn etcd_never_gets_two_members_with_the_same_name() {
     assert_eq!(leased.check(&leased.step("kubeadm-join")).unwrap(), Observed::Absent);
 }
 
+// Invariant: REPLACE-1
+#[test]
+fn control_plane_stays_if_another_etcd_member_fails_during_its_drain() {
+    let twin = with_machine();
+    lease(&twin, "n1", joining(Role::ControlPlane)).carry_all();
+    let mut leased = lease(&twin, "cp3", leaving(Role::ControlPlane));
+    leased.steps.insert(1, Step::EtcdSnapshot {});
+    leased.carry_until("kubeadm-reset");
+    twin.world().change("n1", |machine| (machine.containers.clear(), machine.kubelet = None));
+    let changes = leased.changes();
+    assert_contains_all(&leased.fail("kubeadm-reset"), &["etcd member n1 is not healthy"]);
+    assert_eq!(leased.changes(), changes);
+}
+
 #[test]
 fn steps_that_add_or_remove_a_node_cannot_be_undone() {
     for (kind, mut leased) in one_of_each() {

@@ -5,17 +5,20 @@
 //! plane removes the member later, when it deletes the Node.
 
 use async_trait::async_trait;
-use liftlock_agent_engine::context::Context;
+use liftlock_agent_engine::context::{Context, TimeSpent};
 use liftlock_agent_engine::step::{Observed, PreState, StepFailure, StepPolicy, StepRunner};
 use liftlock_agent_host::{HostResult, RuntimeEndpoint};
+use liftlock_agent_node::backup::Backup;
 use liftlock_agent_node::control_plane_folders;
 use liftlock_proto::argv;
 use liftlock_proto::plan::Role;
 
 use crate::components::kubelet;
 use crate::disturbance::Disturbance;
+use crate::disturbance::quorum::Quorum;
 use crate::kubeadm::command::{Command, RETRY};
 use crate::kubeadm::traces::has_traces;
+use crate::progress::earlier_steps::ETCD_SNAPSHOT;
 use crate::progress::mark::Mark;
 
 pub(crate) struct KubeadmReset {
@@ -69,6 +72,18 @@ impl StepRunner for KubeadmReset {
             (false, false) => Observed::Partial,
             (false, true) => Observed::Done,
         })
+    }
+
+    /// The drain may have taken long, and kubeadm deletes this member's data even if etcd cannot spare
+    /// it. So all members must still be healthy. This is asked only once, because a reset that has begun
+    /// must end. A machine whose join is rolled back has taken no snapshot, and need not be healthy.
+    async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
+        if ETCD_SNAPSHOT.has_started(cx) {
+            // The step `etcd-quorum-gate` has judged the number of members.
+            let quorum = Quorum { allow_api_outage: true };
+            cx.timed(TimeSpent::Wait, quorum.wait(cx, Backup::find(cx).await?.as_ref())).await?;
+        }
+        Ok(PreState::Null)
     }
 
     async fn run(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
