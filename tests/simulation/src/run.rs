@@ -91,6 +91,8 @@ struct Simulation<'a> {
 #[derive(Default)]
 struct AtStop {
     pictures: BTreeMap<String, Picture>,
+    /// The nodes that a forgotten rollout has left cordoned, without that cordon. A rollback removes it.
+    uncordoned: BTreeMap<String, Picture>,
     /// True once the rollout for this stop has granted its first lease. From then on, the rollout
     /// may modify the nodes.
     started: bool,
@@ -361,7 +363,20 @@ impl<'a> Simulation<'a> {
         }
         let pictures =
             self.site.nodes.keys().filter_map(|node| Some((node.clone(), self.picture(node)?))).collect();
-        self.at_stops.insert(stop, AtStop { pictures, started });
+        let names = self.site.nodes.keys();
+        let uncordoned = names.filter_map(|node| Some((node.clone(), self.uncordoned(node)?))).collect();
+        self.at_stops.insert(stop, AtStop { pictures, uncordoned, started });
+    }
+
+    /// The state of a node without Liftlock's cordon. `None` if it has none.
+    fn uncordoned(&self, name: &str) -> Option<Picture> {
+        let plan = self.site.twin.world().cluster.nodes.get_mut(name)?.cordoned_by.take()?;
+        self.site.twin.world().cluster.nodes.get_mut(name)?.unschedulable = false;
+        let picture = self.picture(name);
+        let mut world = self.site.twin.world();
+        let node = world.cluster.nodes.get_mut(name)?;
+        (node.cordoned_by, node.unschedulable) = (Some(plan), true);
+        picture
     }
 
     /// Simulates the deliberate bug `Sabotage::TwoLeases`: while one node has a lease, the next
@@ -452,7 +467,7 @@ impl<'a> Simulation<'a> {
                         // The operator applies a new plan, and its rollback returns to the state at that time.
                         if self.site.store.newest().is_none() {
                             self.at_stops =
-                                [(1, AtStop { pictures: self.pictures.clone(), started: false })].into();
+                                [(1, AtStop { pictures: self.pictures.clone(), ..AtStop::default() })].into();
                         }
                         self.site.end_coordinator(away);
                     }
@@ -875,7 +890,11 @@ impl<'a> Simulation<'a> {
     fn why_not_as_it_was(&self, name: &str) -> Vec<String> {
         let at_stop = self.site.store.newest().and_then(|number| self.at_stops.get(&number));
         let before = at_stop.map_or(&self.pictures, |at_stop| &at_stop.pictures).get(name);
+        let uncordoned = at_stop.and_then(|at_stop| at_stop.uncordoned.get(name));
         match (self.picture(name), before) {
+            (Some(now), _) if uncordoned.is_some_and(|before| now.differences(before).is_empty()) => {
+                Vec::new()
+            }
             (Some(now), Some(before)) => now.differences(before),
             _ => vec!["there is no such node".to_owned()],
         }

@@ -250,6 +250,9 @@ pub enum Verb {
 
 /// The usual time for the upgrade of one node in a simulated rollout, in milliseconds.
 const NODE_SPAN: u64 = 35_000;
+/// How much longer a control plane takes if its upgrade interrupts the API, in milliseconds. It then
+/// waits twice for Service proxies.
+const OUTAGE_SPAN: u64 = 270_000;
 /// The usual time from the start of a simulated rollout until the first node's upgrade begins, in
 /// milliseconds.
 const START_SPAN: u64 = 5_000;
@@ -386,7 +389,7 @@ impl Schedule {
 /// fencing tokens show that the store is outdated.
 fn restored_in_a_pause(random: &mut Random) -> [ScheduledFault; 2] {
     let paused = random.time(START_SPAN..START_SPAN + NODE_SPAN);
-    let restored = paused + random.time(NODE_SPAN..3 * NODE_SPAN);
+    let restored = paused + random.time(NODE_SPAN..3 * NODE_SPAN + 2 * OUTAGE_SPAN);
     let (copy, away) = (random.within(3..30), random.time(200..60_000));
     [
         ScheduledFault::Order { at: paused, verb: Verb::Pause },
@@ -409,7 +412,11 @@ fn fault_in_undo_step(random: &mut Random, control_planes: &[String]) -> Option<
 /// Draws a fault at a point within about `stops` upgrades of all nodes.
 pub(super) fn fault(random: &mut Random, nodes: &[String], stops: u64) -> ScheduledFault {
     let node = random.one(nodes).cloned().unwrap_or_default();
-    let span = START_SPAN + NODE_SPAN * u64::try_from(nodes.len()).unwrap_or(1);
+    let outages = match nodes.iter().filter(|node| node.starts_with("cp")).count() {
+        few @ (1 | 2) if nodes.len() > 1 => few as u64,
+        _ => 0,
+    };
+    let span = START_SPAN + NODE_SPAN * nodes.len() as u64 + OUTAGE_SPAN * outages;
     let at = random.time(0..span * stops);
     match random.within(0..100) {
         0..=29 => {

@@ -84,7 +84,7 @@ const FAULTY: [(Sabotage, &[Invariant], u64); 16] = [
     // Invariant: DRAIN-6
     (Sabotage::NoTurns, &[Invariant::LastPodStays], 33),
     // Invariant: LEASE-2
-    (Sabotage::NoTokenCheck, &[Invariant::TokensRise, Invariant::StaleLease], 123),
+    (Sabotage::NoTokenCheck, &[Invariant::TokensRise, Invariant::StaleLease], 435),
     // Invariant: CRASH-2
     (Sabotage::NoFsync, &[Invariant::IntentFirst], 1),
     // Invariant: NODE-5
