@@ -79,7 +79,8 @@ UNIT
 # vm_start NODE: takes the mounted disk from the host, and boots from it. The tap device ends with QEMU.
 vm_start() {
   # With a thread for each emulated processor, a kernel that patches its own code sometimes panics.
-  local disk=$DISKS/$1 tap processor=(-accel 'tcg,thread=single')
+  # So does one whose allocator uses the emulated cmpxchg16b, with a part of a pointer in EFLAGS.
+  local disk=$DISKS/$1 tap processor=(-accel 'tcg,thread=single' -cpu 'qemu64,-cx16')
   ! has_kvm || processor=(-accel kvm -cpu host)
   tap=vm$(node_address "$1" | digest -)
   disk_unmount "$1"
