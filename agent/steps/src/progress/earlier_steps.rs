@@ -17,6 +17,7 @@ pub(crate) const ETCD_SNAPSHOT: Earlier<()> = Earlier("etcd-snapshot", PhantomDa
 /// Starts only if the operator has left the external etcd to Liftlock.
 pub(crate) const EXTERNAL_ETCD_SNAPSHOT: Earlier<()> = Earlier("external-etcd-snapshot", PhantomData);
 pub(crate) const KUBEADM_JOIN: Earlier<()> = Earlier("kubeadm-join", PhantomData);
+pub(crate) const KUBEADM_RESET: Earlier<()> = Earlier("kubeadm-reset", PhantomData);
 pub(crate) const RESTART_KUBELET: Earlier<()> = Earlier("restart-kubelet", PhantomData);
 /// Captures whether Liftlock had cordoned the node.
 pub(crate) const RESTORE_SCHEDULABILITY: Earlier<bool> = Earlier("restore-schedulability", PhantomData);

@@ -248,6 +248,19 @@ fn control_plane_stays_if_another_etcd_member_fails_during_its_drain() {
     assert_eq!(leased.changes(), changes);
 }
 
+// Invariant: REPLACE-6
+#[test]
+fn later_lease_does_not_bring_back_a_control_plane_that_was_reset() {
+    let twin = with_machine();
+    lease(&twin, "n1", joining(Role::ControlPlane)).carry_all();
+    let mut leased = lease(&twin, "cp3", leaving(Role::ControlPlane));
+    leased.steps.splice(1..1, [Step::EtcdSnapshot {}, Step::BackUpNode { role: Role::ControlPlane }]);
+    leased.carry_all();
+    for step in &leased.steps {
+        assert_eq!(leased.check(step).unwrap(), Observed::Done, "{}", step.name());
+    }
+}
+
 #[test]
 fn steps_that_add_or_remove_a_node_cannot_be_undone() {
     for (kind, mut leased) in one_of_each() {

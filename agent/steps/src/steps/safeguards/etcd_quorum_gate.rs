@@ -8,6 +8,7 @@ use liftlock_agent_node::backup::Backup;
 use crate::components::static_pods;
 use crate::disturbance::quorum::{POLL_INTERVAL, Quorum};
 use crate::kubeadm::command;
+use crate::progress::earlier_steps::KUBEADM_RESET;
 use crate::written::missing_manifests;
 
 pub(crate) struct EtcdQuorumGate(pub(crate) Quorum);
@@ -15,6 +16,10 @@ pub(crate) struct EtcdQuorumGate(pub(crate) Quorum);
 #[async_trait]
 impl StepRunner for EtcdQuorumGate {
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
+        // A later lease must finish the reset. The member is gone, and its manifest must not come back.
+        if KUBEADM_RESET.has_started(cx) {
+            return Ok(Observed::Done);
+        }
         let backup = Backup::find(cx).await?;
         let open = self.0.check_once(cx, backup.as_ref()).await.is_ok();
         Ok(if open { Observed::Done } else { Observed::Absent })
