@@ -12,7 +12,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use liftlock_agent_engine::context::{Context, TimeSpent};
 use liftlock_agent_engine::step::{Observed, PreState, StepFailure, StepRunner};
-use liftlock_agent_host::HostResult;
+use liftlock_agent_host::{HostError, HostResult};
 use liftlock_agent_node::backup::Backup;
 use liftlock_agent_node::redeploy::export;
 use liftlock_agent_node::redeploy::replacement::Replacement;
@@ -92,7 +92,13 @@ impl StepRunner for Redeploy {
             )));
         }
         Backup::require(cx).await?;
-        let ended = self.replace(cx).await;
+        let mut ended = self.replace(cx).await;
+        // The engine never repeats this step, because of the operator's command. That has not started yet.
+        if matches!(ended, Err(StepFailure::Host(HostError::CommandKilled { .. })))
+            && Mark::read(cx).await?.is_none()
+        {
+            ended = self.replace(cx).await;
+        }
         // The old system still runs, and an earlier attempt may have stopped its kubelet.
         ended.and(kubelet::resume(cx).await)
     }
