@@ -879,7 +879,15 @@ impl<'a> Simulation<'a> {
                 why.push(format!("{component} runs {}", container.image));
             }
         }
-        why.extend(self.schedule.around.why_not_added(&world).filter(|_| node.control_plane));
+        // An abort can come before the last control plane, which applies the add-ons.
+        let is_left_to_another =
+            plan.and_then(|plan| Plan::try_from(plan.clone()).ok()).is_some_and(|plan| {
+                let mut others = plan.nodes.iter().filter(|other| other.name.as_str() != name);
+                others.any(|other| other.steps.iter().any(|step| step.name() == "apply-addons"))
+            });
+        if node.control_plane && !is_left_to_another {
+            why.extend(self.schedule.around.why_not_added(&world));
+        }
         if node.control_plane && machine.containers.len() < 4 {
             let running: Vec<&String> = machine.containers.keys().collect();
             why.push(format!("it runs only {running:?}"));
