@@ -46,7 +46,9 @@ pub(super) struct State {
     /// The state of the newest rollout, as the coordinator's store has recorded it.
     pub(super) leases: LeaseInvariants,
     wanted: Option<Wanted>,
-    /// Whether the new machine of a replacement was Ready while the old node worked.
+    /// When the new machine of a replacement was last Ready.
+    new_ready_at: Option<Duration>,
+    /// Whether that machine was Ready while the old node worked, or just before.
     new_was_ready: bool,
     old_has_begun_to_leave: bool,
     /// How often each kind of fault has occurred.
@@ -134,8 +136,12 @@ impl Invariants {
     }
 
     /// Sets the current time. Call this function before anything happens at the new time.
-    pub(super) fn tick(&self, now: Duration) {
-        self.lock().now = now;
+    pub(super) fn tick(&self, world: &World) {
+        let mut state = self.lock();
+        state.now = world.now();
+        if world.cluster.nodes.get(NEW).is_some_and(|new| new.ready) {
+            state.new_ready_at = Some(state.now);
+        }
     }
 
     /// Adds a line to the log of the run, if this log was requested.
@@ -539,7 +545,8 @@ impl State {
             return;
         }
         // A worker cannot see other Nodes, so it cannot notice that the new one fails during its drain.
-        self.new_was_ready |= world.cluster.nodes.get(NEW).is_some_and(|new| new.ready);
+        // Nor can the coordinator know of a failure while the report that preceded it is on its way.
+        self.new_was_ready |= self.new_ready_at.is_some_and(|at| self.now <= at + Duration::from_secs(5));
         self.old_has_begun_to_leave = change.starts_with("start `kubeadm reset");
         let lacks_member = members.iter().any(|member| member == NEW) && !runs(NEW);
         if self.old_has_begun_to_leave && (lacks_member || !self.new_was_ready) {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use liftlock_core::plan::addons;
 use liftlock_core::plan::gates::request::WORKLOADS_WORSE;
 use liftlock_core::plan::stop_kind::StopKind;
 use liftlock_document::UpgradePlan;
@@ -91,7 +92,7 @@ struct Simulation<'a> {
 #[derive(Default)]
 struct AtStop {
     pictures: BTreeMap<String, Picture>,
-    /// The nodes that a forgotten rollout has left cordoned, without that cordon. A rollback removes it.
+    /// The nodes that a forgotten rollout has left cordoned, without that cordon. A rollback may remove it.
     uncordoned: BTreeMap<String, Picture>,
     /// True once the rollout for this stop has granted its first lease. From then on, the rollout
     /// may modify the nodes.
@@ -370,12 +371,14 @@ impl<'a> Simulation<'a> {
 
     /// The state of a node without Liftlock's cordon. `None` if it has none.
     fn uncordoned(&self, name: &str) -> Option<Picture> {
-        let plan = self.site.twin.world().cluster.nodes.get_mut(name)?.cordoned_by.take()?;
-        self.site.twin.world().cluster.nodes.get_mut(name)?.unschedulable = false;
+        let cordoned = self.site.twin.world().cluster.nodes.get(name)?.clone();
+        let mut open = cordoned.clone();
+        open.cordoned_by.take()?;
+        open.unschedulable = false;
+        open.labels.remove(EXCLUDE_FROM_LOAD_BALANCERS);
+        self.site.twin.world().cluster.nodes.insert(name.to_owned(), open);
         let picture = self.picture(name);
-        let mut world = self.site.twin.world();
-        let node = world.cluster.nodes.get_mut(name)?;
-        (node.cordoned_by, node.unschedulable) = (Some(plan), true);
+        self.site.twin.world().cluster.nodes.insert(name.to_owned(), cordoned);
         picture
     }
 
@@ -880,11 +883,9 @@ impl<'a> Simulation<'a> {
             }
         }
         // An abort can come before the last control plane, which applies the add-ons.
-        let is_left_to_another =
-            plan.and_then(|plan| Plan::try_from(plan.clone()).ok()).is_some_and(|plan| {
-                let mut others = plan.nodes.iter().filter(|other| other.name.as_str() != name);
-                others.any(|other| other.steps.iter().any(|step| step.name() == "apply-addons"))
-            });
+        let is_left_to_another = plan
+            .and_then(|plan| Plan::try_from(plan.clone()).ok())
+            .is_some_and(|plan| addons::applied_by(&plan).is_some_and(|(by, ..)| by.name.as_str() != name));
         if node.control_plane && !is_left_to_another {
             why.extend(self.schedule.around.why_not_added(&world));
         }
@@ -898,11 +899,11 @@ impl<'a> Simulation<'a> {
     fn why_not_as_it_was(&self, name: &str) -> Vec<String> {
         let at_stop = self.site.store.newest().and_then(|number| self.at_stops.get(&number));
         let before = at_stop.map_or(&self.pictures, |at_stop| &at_stop.pictures).get(name);
-        let uncordoned = at_stop.and_then(|at_stop| at_stop.uncordoned.get(name));
-        match (self.picture(name), before) {
-            (Some(now), _) if uncordoned.is_some_and(|before| now.differences(before).is_empty()) => {
-                Vec::new()
-            }
+        let (now, before) = match at_stop.and_then(|at_stop| at_stop.uncordoned.get(name)) {
+            Some(uncordoned) => (self.uncordoned(name).or_else(|| self.picture(name)), Some(uncordoned)),
+            None => (self.picture(name), before),
+        };
+        match (now, before) {
             (Some(now), Some(before)) => now.differences(before),
             _ => vec!["there is no such node".to_owned()],
         }

@@ -183,7 +183,7 @@ impl Site {
     /// Copies the current time from the simulated cluster, whose clock may have advanced.
     pub(super) fn clock_follows(&mut self) {
         self.now = self.twin.world().now();
-        self.invariants.tick(self.now);
+        self.invariants.tick(&self.twin.world());
         self.network.tick(self.now);
     }
 

@@ -280,7 +280,8 @@ impl Schedule {
             Wanted::Maintenance => maintenance::policy(policy),
             Wanted::Pools(pools) => Policy {
                 workers: pools.workers(),
-                drain_timeout_seconds: 60,
+                // Enough for the wait for load balancers, an absent coordinator, and one pod's start and end.
+                drain_timeout_seconds: 150,
                 on_blocked: pools.blocked.as_ref().map(|blocked| blocked.policy).unwrap_or_default(),
                 ..policy
             },
