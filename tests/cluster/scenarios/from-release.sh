@@ -57,7 +57,9 @@ last_release_upgrades_itself() (
   liftlock nodes -o json | holds 'all(.[]; .agent_version != $new)' --arg new "${new%-*}" || die "the last release has the version $new too"
 
   liftlock backup --output /root/liftlock-backup
+  on cp1 cp /etc/liftlock/coordinator.toml /root/edited.toml
   on cp1 sh -c 'apt-get update && apt-get install --yes liftlock'
+  on cp1 cmp /etc/liftlock/coordinator.toml /root/edited.toml
   within 90 "the agents to reconnect" agents_connected
   liftlock upgrade-agents --yes
   [ "$(liftlock --version)" = "liftlock ${new%-*}" ] || die "the coordinator does not have the version $new"
