@@ -52,7 +52,10 @@ fn rollout_recovers_automatically_from_a_crash_at_any_point() {
 /// - `435`: A restore lost the first plan, and the simulation expected the second plan's rollback to
 ///   undo both.
 /// - `566`: The simulation looked for skipped workers in the wrong record.
-const LESSONS: [u64; 8] = [7_009_532, 19_330, 36_574, 2_432, 435, 566, 3_152, 3_106];
+const LESSONS: [u64; 17] = [
+    7_009_532, 19_330, 36_574, 2_432, 435, 566, 3_152, 3_106, 2_254, 2_659, 2_770, 3_592, 4_448, 5_146,
+    6_180, 6_220, 6_344,
+];
 
 #[test]
 fn seeds_that_failed_in_the_past_now_pass() {
