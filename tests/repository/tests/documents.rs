@@ -74,12 +74,20 @@ fn deb_and_rpm_packages_have_the_same_files() {
         let manifest: Table = manifest.parse().unwrap();
         let metadata = &manifest["package"]["metadata"];
         let text = |value: &Value| value.as_str().unwrap().trim_start_matches("../").to_owned();
-        let files = |kind: &str, file: &dyn Fn(&Value) -> [String; 2]| -> BTreeSet<[String; 2]> {
-            metadata[kind]["assets"].as_array().unwrap().iter().map(file).collect()
-        };
-        let deb = files("deb", &|file| [&file[0], &file[2]].map(text));
-        let rpm = files("generate-rpm", &|file| [&file["source"], &file["mode"]].map(text));
+        let assets = |kind: &str| metadata[kind]["assets"].as_array().unwrap().iter();
+        let (configuration, others): (Vec<&Value>, Vec<&Value>) =
+            assets("generate-rpm").partition(|file| file.get("config").is_some());
+        let deb: BTreeSet<_> = assets("deb").map(|file| [&file[0], &file[2]].map(text)).collect();
+        let rpm = others.iter().map(|file| [&file["source"], &file["mode"]].map(text)).collect();
         assert_eq!(deb, rpm, "{folder}");
+        // A deb package creates its configuration in postinst, so that dpkg never asks about it.
+        for file in configuration {
+            let postinst = fs::read_to_string(top().join("deploy/debian").join(folder).join("postinst"));
+            let (mode, source) = (text(&file["mode"]), text(&file["source"]));
+            let defaults = source.replace("deploy/config", "$DPKG_ROOT/usr/share/liftlock");
+            let copy = format!("install -D -m 0{mode} \"{defaults}\"");
+            assert!(postinst.unwrap().contains(&copy), "the postinst of {folder} lacks {copy}");
+        }
     }
 }
 

@@ -136,7 +136,8 @@ async fn error_for_an_invalid_list_of_nodes_says_what_to_do() {
     assert!(!run(&fleet, &["token", "list"]).await.contains("cp1"), "a token was created");
 }
 
-/// An upgrade of the package must not enable the service.
+/// An upgrade of the package must not enable the service. No installation replaces the operator's
+/// configuration.
 #[tokio::test]
 async fn deb_package_enables_the_agent_service_on_installation_but_not_on_upgrade() {
     let own = scratch::folder().unwrap();
@@ -144,10 +145,15 @@ async fn deb_package_enables_the_agent_service_on_installation_but_not_on_upgrad
     let (programs, calls) = fake_systemctl(own);
     let path = format!("{programs}:/usr/bin:/bin");
     let scripts = Utf8Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/debian/agent");
+    let (defaults, config) = (own.join("usr/share/liftlock/agent.toml"), own.join("etc/liftlock/agent.toml"));
+    fs::create_dir_all(defaults.parent().unwrap()).unwrap();
+    fs::write(&defaults, "# defaults\n").unwrap();
+    let mut expected = "# defaults\n";
     // In each case, `before` holds the arguments that dpkg passes to preinst, and `after` holds
     // those for postinst.
     for (case, before, after, enables) in [
         ("new", &["install"][..], &["configure", ""], true),
+        ("new, with a configuration in place", &["install"], &["configure", ""], true),
         ("upgraded", &["upgrade", "0.1.0-1", "0.2.0-1"], &["configure", "0.1.0-1"], false),
         ("removed and installed again", &["install", "0.2.0-1", "0.2.0-1"], &["configure", "0.2.0-1"], true),
     ] {
@@ -157,6 +163,9 @@ async fn deb_package_enables_the_agent_service_on_installation_but_not_on_upgrad
             process::run(&scripts.join(script), arguments, &environment).await.unwrap().success().unwrap();
         }
         assert_eq!(read(&calls).contains("enable --quiet liftlock-agent.service"), enables, "{case}");
+        assert_eq!(read(&config), expected, "{case}");
+        expected = "# edited\n";
+        fs::write(&config, expected).unwrap();
     }
 }
 
