@@ -119,7 +119,7 @@ async fn require_space(cx: &Context, folder: &Folder, manifest: &Manifest) -> Re
         mebibytes(need),
         folder.path(),
         mebibytes(MARGIN),
-        mebibytes(free),
+        free >> 20,
         cx.node
     )))
 }

@@ -157,7 +157,7 @@ async fn require_space(cx: &Context, store: &Utf8Path, index: &Index) -> Result<
          be erased, and list them under `keeps` in /etc/liftlock/agent.toml. Then restart liftlock-agent \
          and run `liftlock retry {3}`",
         mebibytes(need),
-        mebibytes(free),
+        free >> 20,
         largest.join(", "),
         cx.node
     )))

@@ -15,7 +15,7 @@ use liftlock_proto::argv::{Argv, with_patches};
 use crate::components::static_pods::{self, OldContainers};
 use crate::disturbance::Disturbance;
 use crate::progress::meanwhile::meanwhile;
-use crate::software::space::mebibytes;
+use crate::software::space::{MIB, mebibytes};
 use crate::written::written_files::{self, Writer};
 use crate::written::{config_maps, node_files};
 
@@ -242,7 +242,7 @@ pub(crate) async fn require_space(cx: &Context, backup: &Backup) -> Result<(), S
          {}`{copies}",
         mebibytes(MARGIN),
         mebibytes(need),
-        mebibytes(free),
+        free / MIB,
         cx.node
     )))
 }

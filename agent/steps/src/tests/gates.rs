@@ -95,7 +95,7 @@ fn steps_that_change_a_node_fail_without_a_backup() {
 fn kubeadm_is_not_started_without_enough_disk_space_for_its_etcd_backup() {
     let mut leased = first_of(3);
     leased.carry_until("kubeadm-upgrade-apply");
-    leased.mount("/etc", 10 << 20);
+    leased.mount("/etc", (10 << 20) + 1);
     let copy = "kubeadm-backup-etcd-2026-01-01-00-00-00";
     leased.meddle(|machine| {
         machine.disk.put(format!("/etc/kubernetes/tmp/{copy}/etcd/db"), [0; 4096], 0o600);

@@ -230,7 +230,7 @@ fn redeploy_is_refused_if_its_settings_are_wrong() {
 fn redeploy_is_refused_if_the_disk_has_no_room_for_the_exported_files() {
     let mut leased = worker();
     leased.carry_until("redeploy");
-    let small = Space { free: 1 << 20, total: 1 << 30, device: 7 };
+    let small = Space { free: (1 << 20) + 1, total: 1 << 30, device: 7 };
     leased.meddle(|machine| machine.mounts.insert(PERSISTENT.into(), small));
     let why = leased.fail("redeploy");
     assert!(why.contains("/mnt/persistent/liftlock") && why.contains("1 MiB are free"), "{why}");
