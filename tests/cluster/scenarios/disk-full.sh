@@ -16,10 +16,16 @@ before() {
 }
 
 # kubeadm backs up etcd before it changes any manifest. So the full disk makes kubeadm fail before
-# it has changed anything.
+# it has changed anything. kubeadm is stopped meanwhile, because it could copy faster than the disk
+# fills.
 fault() {
+  local pid
   kubeadm_upgrades cp1 kubeadm-upgrade-apply
+  pid=$(kubeadm_upgrade_pid cp1)
+  kill -STOP "$pid"
+  lacks '/kubeadm-backup-etcd.*/db$' on cp1 find /etc/kubernetes/tmp || die "kubeadm has copied etcd's data already"
   on cp1 sh -c 'cat /dev/zero > /etc/kubernetes/tmp/filler || true'
+  kill -CONT "$pid"
 }
 
 after() {
