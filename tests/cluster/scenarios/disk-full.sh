@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2034
-ABOUT="the file system of /etc/kubernetes is full when kubeadm copies etcd's data there: the operator frees space and retries the node"
+ABOUT="the file system of /etc/kubernetes is full when kubeadm begins to write there: the operator frees space and retries the node"
 ASKS_FIRST=yes
 
 # Moves /etc/kubernetes to a separate file system, which is just large enough for Liftlock to accept
@@ -15,9 +15,8 @@ before() {
     systemctl start kubelet'
 }
 
-# kubeadm backs up etcd before it changes any manifest. So the full disk makes kubeadm fail before
-# it has changed anything. kubeadm is stopped meanwhile, because it could copy faster than the disk
-# fills.
+# kubeadm prepares the manifests and backs up etcd in /etc/kubernetes/tmp, so the full disk makes it
+# fail before it has changed anything. It is stopped meanwhile, or it could be faster than the filler.
 fault() {
   local pid
   kubeadm_upgrades cp1 kubeadm-upgrade-apply
@@ -35,6 +34,6 @@ after() {
 }
 
 proof() {
-  happened lease-failed cp1 /etc/kubernetes/tmp "0 MiB" || echo "the reason of the failed lease is not the full disk"
+  happened lease-failed cp1 /etc/kubernetes/tmp "only 0 MiB" || echo "the reason of the failed lease is not the full disk"
   [ "$(leases_of cp1)" = 2 ] || echo "cp1 did not have one failed lease and one for the retry"
 }

@@ -227,7 +227,7 @@ pub(crate) async fn require_space(cx: &Context, backup: &Backup) -> Result<(), S
             left.push(name);
         }
     }
-    let copies = if left.is_empty() {
+    let copies = if held == 0 {
         String::new()
     } else {
         let held = mebibytes(held);
