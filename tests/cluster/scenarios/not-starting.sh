@@ -13,6 +13,7 @@ fault() {
   on w1 install /dev/stdin "$proxy" <<< $'#!/bin/sh\necho "error: no-such-table, password=hunter2"; exit 1'
   on w1 pkill kube-proxy
   reaches cp1 restart-kubelet
+  within 180 "a failed kubelet" on cp1 sh -c 'journalctl --unit kubelet | grep no-such-flag'
   within 30 "the kubelet's error" says no-such-flag
   node_is cp1 '.step == "restart-kubelet"' || die "a kubelet that keeps crashing counts as restarted"
   on cp1 rm /etc/default/kubelet
