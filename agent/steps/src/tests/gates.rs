@@ -105,6 +105,17 @@ fn kubeadm_is_not_started_without_enough_disk_space_for_its_etcd_backup() {
 }
 
 #[test]
+fn lack_of_space_does_not_blame_an_empty_etcd_backup_of_kubeadm() {
+    let mut leased = first_of(3);
+    leased.carry_until("kubeadm-upgrade-apply");
+    leased.mount("/etc", 0);
+    let copy = "/etc/kubernetes/tmp/kubeadm-backup-etcd-2026-01-01-00-00-00/etcd/db";
+    leased.meddle(|machine| machine.disk.put(copy, "", 0o600));
+    let why = leased.fail("kubeadm-upgrade-apply");
+    assert!(why.contains("only 0 MiB are free") && !why.contains("To free"), "{why}");
+}
+
+#[test]
 fn kubelet_is_restarted_only_after_its_new_version_is_installed() {
     let (_, mut leased) = one_of_each().remove(2);
     assert!(leased.fail("restart-kubelet").contains("did not restart the kubelet"));

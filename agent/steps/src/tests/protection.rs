@@ -154,6 +154,15 @@ fn invalid_protection_rule_stops_the_upgrade_before_any_change() {
 }
 
 #[test]
+fn protected_files_are_not_copied_without_enough_space() {
+    let mut leased = worker();
+    leased.carry_until("seal-protected-paths");
+    leased.mount("/etc/kubernetes/tmp", (1 << 20) + 1);
+    let why = leased.fail("seal-protected-paths");
+    assert_contains_all(&why, &["copies of the protected files need 65 MiB", "only 1 MiB are free"]);
+}
+
+#[test]
 fn verification_fails_if_the_saved_state_of_protected_paths_is_missing_or_damaged() {
     let mut leased = worker();
     assert_eq!(leased.carry(&leased.step("back-up-node")), End::Done);
