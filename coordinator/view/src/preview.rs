@@ -177,7 +177,7 @@ impl Preview {
             "The nodes that this rollout added are removed from the cluster. Pods can be scheduled on the \
              old nodes again.\n"
         } else {
-            "Each node gets back the packages and files that it had before the upgrade.\n\
+            "Each node gets back the packages and files that it had before the rollout.\n\
              Your later edits of these files stay, apart from the tags of images.\n"
         });
         if self.plan.policy.runtime != WantedRuntime::Present {
@@ -321,7 +321,7 @@ mod tests {
         let all = preview(RolloutPhase::RollingBack, [ToRollBack; 3]);
         let text = "Rolls back 3 nodes, v1.31.2 → v1.30.4\n   1  w2, worker\n   2  w1, worker\n   3  cp1, \
                     first control plane\nEach node gets back the packages and files that it had before the \
-                    upgrade.\nYour later edits of these files stay, apart from the tags of images.\n\
+                    rollout.\nYour later edits of these files stay, apart from the tags of images.\n\
                     kubeadm does not support a rollback to v1.30. On cp1, Liftlock runs kubeadm \
                     with --force.\nThis undoes all changes of the rollout, and ends the rollout. To upgrade the nodes \
                     again, run `liftlock apply v1.31.2`.\n";
@@ -330,7 +330,7 @@ mod tests {
         assert!(only.contains("and ends the rollout"), "{only}");
         let one = preview(RolloutPhase::RollingBack, [Raised, ToRollBack, Prepared]);
         let text = "Rolls back 1 node, v1.31.2 → v1.30.4\n   1  w1, worker\nEach node gets back the packages and files that \
-                    it had before the upgrade.\nYour later edits of these files stay, apart from the tags of images.\n\
+                    it had before the rollout.\nYour later edits of these files stay, apart from the tags of images.\n\
                     Then the rollout halts until you decide how to continue.\n";
         assert_eq!(one.rollback(Paint::OFF), text);
     }
