@@ -9,17 +9,24 @@ ADDRESS='@ADDRESS@'
 KEY='@KEY@'
 VERSION='@VERSION@'
 
+CURL_CANNOT_WRITE=23
+
 fail() {
     echo "install.sh: $*" >&2
     exit 1
 }
 
+unwritable() { fail "cannot write to $1. Nothing was installed. Hint: Check its owner and its free space"; }
+
 # Some object stores read a plus sign as a space.
 fetch() {
     case $address in
-        file://*) cp "${address#file://}/$1" . ;;
-        *) curl --fail --silent --show-error --location --output "$1" "$address/$(echo "$1" | sed 's/+/%2B/g')" ;;
-    esac || fail "cannot download $address/$1"
+        file://*) cp "${address#file://}/$1" . || fail "cannot copy ${address#file://}/$1 to $folder" ;;
+        *)
+            curl --fail --silent --show-error --location --output "$1" "$address/$(echo "$1" | sed 's/+/%2B/g')" ||
+                if [ $? = "$CURL_CANNOT_WRITE" ]; then unwritable "$folder"; else fail "cannot download $address/$1"; fi
+            ;;
+    esac
 }
 
 main() {
@@ -38,20 +45,21 @@ main() {
     archive=liftlock-$VERSION-$(uname -s | tr '[:upper:]' '[:lower:]')-$(uname -m | sed s/arm64/aarch64/).tar.gz
     folder=${LIFTLOCK_BIN:-$HOME/.local/bin}
     settings=${XDG_CONFIG_HOME:-$HOME/.config}/liftlock
-    mkdir -p "$folder" "$settings"
-    chmod 700 "$settings"
+    mkdir -p "$folder" || unwritable "$folder"
+    { mkdir -p "$settings" && chmod 700 "$settings"; } || unwritable "$settings"
     folder=$(cd "$folder" && pwd)
+    settings=$(cd "$settings" && pwd)
     # A run that was killed has left its folder.
     find "$folder" -maxdepth 1 -type d -name '.liftlock.??????' -exec sh -c 'rm -f "$1"/*; rmdir "$1"' sh {} \;
     # Beside the program, so that a rename replaces it in one step.
-    work=$(mktemp -d "$folder/.liftlock.XXXXXX")
-    trap 'rm -rf "$work"' EXIT
+    work=$(mktemp -d "$folder/.liftlock.XXXXXX") || unwritable "$folder"
+    trap 'rm -rf "$work" "$settings/release.toml.new"' EXIT
     trap 'exit 1' HUP INT TERM
     cd "$work"
 
     fetch SHA256SUMS
     fetch SHA256SUMS.sig
-    echo "release $KEY" > signers
+    echo "release $KEY" > signers || unwritable "$folder"
     ssh-keygen -Y verify -f signers -I release -n liftlock-release -s SHA256SUMS.sig < SHA256SUMS > /dev/null ||
         fail "$address/SHA256SUMS lacks a valid signature of the release's key. Nothing was installed"
     listed=$(awk -v name="$archive" '$2 == name { print $1 }' SHA256SUMS)
@@ -60,10 +68,11 @@ main() {
     found=$(sha256sum "$archive" 2> /dev/null || shasum -a 256 "$archive")
     [ "${found%% *}" = "$listed" ] || fail "$address/$archive is damaged or was changed. Nothing was installed"
 
-    tar -xzf "$archive" liftlock || fail "cannot unpack the program into $folder. Nothing was installed. Hint: Check its free space"
+    tar -xzf "$archive" liftlock || unwritable "$folder"
     ./liftlock --version > /dev/null || fail "the program does not run on this machine. Nothing was installed"
     # `liftlock install` takes the packages for the nodes from the same place.
-    printf 'address = "%s"\nkey = "%s"\n' "$(printf '%s\n' "$address" | sed 's/["\\]/\\&/g')" "$KEY" > "$settings/release.toml.new"
+    printf 'address = "%s"\nkey = "%s"\n' "$(printf '%s\n' "$address" | sed 's/["\\]/\\&/g')" "$KEY" > "$settings/release.toml.new" ||
+        unwritable "$settings"
     mv "$settings/release.toml.new" "$settings/release.toml"
     mv liftlock "$folder/liftlock"
     echo "Installed $folder/liftlock $VERSION."
