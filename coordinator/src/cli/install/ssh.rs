@@ -97,13 +97,13 @@ impl Ssh {
             self.guarded.borrow_mut().insert(host.to_owned());
             output = self.attempt(host, verb, &[]).await?;
         }
-        answer(host, &output)
+        self.answer(host, &output)
     }
 
     /// Runs a verb, and returns its answer. Secrets belong in `input`, because every user of both
     /// machines can see `verb`.
     pub(super) async fn run(&self, host: &str, verb: &[&str], input: &[u8]) -> Result<Vec<u8>, String> {
-        answer(host, &self.attempt(host, verb, input).await?)
+        self.answer(host, &self.attempt(host, verb, input).await?)
     }
 
     async fn attempt(&self, host: &str, verb: &[&str], input: &[u8]) -> Result<Output, String> {
@@ -132,6 +132,39 @@ impl Ssh {
         let (user, host, port) = parts(host);
         let options = [user.or(self.user.as_deref()).map(|user| ["-l", user]), port.map(|port| ["-p", port])];
         options.into_iter().flatten().flatten().chain(["--", host]).collect()
+    }
+
+    fn answer(&self, host: &str, Output { status, stdout, stderr }: &Output) -> Result<Vec<u8>, String> {
+        let start = stdout.windows(ANSWER.len()).position(|line| line == ANSWER);
+        let answer = start.and_then(|start| stdout.get(start + ANSWER.len()..));
+        let said = String::from_utf8_lossy(stderr);
+        let said: Vec<&str> = said.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+        let said = liftlock_proto::printable::line(
+            &said.get(said.len().saturating_sub(8)..).unwrap_or_default().join(" "),
+        )
+        .into_owned();
+        let said = if said.is_empty() { status.to_string() } else { said.trim_end_matches('.').to_owned() };
+        match (status.code(), answer) {
+            (Some(0), Some(answer)) => Ok(answer.to_vec()),
+            (Some(NO_LOGIN), None) => {
+                Err(format!("cannot log in to {host}. Cause: {said}. {}", self.login_hints(host)))
+            }
+            (_, None) if WRONG_PASSWORD.iter().any(|words| said.contains(words)) => {
+                Err(format!("sudo on {host} refuses the password"))
+            }
+            (_, None) if said.contains("sudo") => Err(format!(
+                "cannot become root on {host}. Cause: {said}. Hint: Run this command on a terminal if sudo needs a password"
+            )),
+            _ => Err(said),
+        }
+    }
+
+    fn login_hints(&self, host: &str) -> String {
+        let mut login = self.login(host);
+        let other = if login.contains(&"-l") { "" } else { ". Hint: Or name the user with --ssh USER" };
+        login.retain(|word| *word != "--");
+        let login = login.into_iter().map(quoted).collect::<Vec<_>>().join(" ");
+        format!("Hint: Check that `ssh {login}` works{other}")
     }
 
     /// What the operator's configuration of `ssh` says about a host.
@@ -171,32 +204,6 @@ async fn ssh(arguments: &[&str], input: &[&[u8]]) -> io::Result<Output> {
     tokio::join!(write, child.wait_with_output()).1
 }
 
-fn answer(host: &str, Output { status, stdout, stderr }: &Output) -> Result<Vec<u8>, String> {
-    let start = stdout.windows(ANSWER.len()).position(|line| line == ANSWER);
-    let answer = start.and_then(|start| stdout.get(start + ANSWER.len()..));
-    let said = String::from_utf8_lossy(stderr);
-    let said: Vec<&str> = said.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
-    let said = liftlock_proto::printable::line(
-        &said.get(said.len().saturating_sub(8)..).unwrap_or_default().join(" "),
-    )
-    .into_owned();
-    let said = if said.is_empty() { status.to_string() } else { said.trim_end_matches('.').to_owned() };
-    let scheme = if parts(host).2.is_some() { "ssh://" } else { "" };
-    match (status.code(), answer) {
-        (Some(0), Some(answer)) => Ok(answer.to_vec()),
-        (Some(NO_LOGIN), None) => Err(format!(
-            "cannot log in to {host}. Cause: {said}. Hint: Check that `ssh {scheme}{host}` works. Hint: Or name the user with --ssh USER"
-        )),
-        (_, None) if WRONG_PASSWORD.iter().any(|words| said.contains(words)) => {
-            Err(format!("sudo on {host} refuses the password"))
-        }
-        (_, None) if said.contains("sudo") => Err(format!(
-            "cannot become root on {host}. Cause: {said}. Hint: Run this command on a terminal if sudo needs a password"
-        )),
-        _ => Err(said),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::os::unix::process::ExitStatusExt as _;
@@ -216,11 +223,21 @@ mod tests {
     }
 
     #[test]
+    fn hint_tries_the_login_that_has_failed() {
+        let hints = |user: Option<&str>, host| Ssh::new(user.map(str::to_owned)).login_hints(host);
+        assert_eq!(hints(Some("me"), "a:2222"), "Hint: Check that `ssh -l me -p 2222 a` works");
+        assert_eq!(
+            hints(None, "a"),
+            "Hint: Check that `ssh a` works. Hint: Or name the user with --ssh USER"
+        );
+    }
+
+    #[test]
     fn wrong_password_is_recognised_under_both_kinds_of_sudo() {
         for said in ["sudo: 1 incorrect password attempt", "sudo-rs: Authentication failed, try again."] {
             let status = std::process::ExitStatus::from_raw(1 << 8);
             let output = Output { status, stdout: Vec::new(), stderr: said.into() };
-            assert_eq!(answer("a", &output).unwrap_err(), "sudo on a refuses the password");
+            assert_eq!(Ssh::new(None).answer("a", &output).unwrap_err(), "sudo on a refuses the password");
         }
     }
 }
