@@ -379,7 +379,7 @@ impl State {
 
     /// All control planes, including those that the plan leaves out because they already run the
     /// target version.
-    fn control_planes(&self) -> BTreeSet<NodeName> {
+    pub(super) fn control_planes(&self) -> BTreeSet<NodeName> {
         let planned = self.rollout().into_iter().flat_map(|rollout| rollout.plan.control_planes());
         self.facts.control_planes().map(|(node, _)| node).chain(planned).cloned().collect()
     }

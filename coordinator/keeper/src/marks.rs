@@ -168,7 +168,7 @@ impl State {
         // An old agent sets only the taints. So the newer agents must get the order too.
         let mut newer = self.connected_control_planes();
         newer.retain(|other| self.has_sparing_agent(other) && !self.has_sparing_agent(node));
-        let is_expected = self.facts.control_planes().any(|(name, _)| self.lease_of(name).is_some());
+        let is_expected = self.control_planes().iter().any(|name| self.lease_of(name).is_some());
         let Some(marks) = &mut self.marks else { return };
         let Some(order) = marks.pending.take_if(|order| order.id == answer.id && order.node == *node) else {
             return;

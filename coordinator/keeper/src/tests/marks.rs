@@ -74,6 +74,13 @@ fn failed_taint_update_is_retried_without_blocking_the_rollout() {
     assert_eq!(coordinator.rollout().taint, "");
 }
 
+#[test]
+fn restarted_coordinator_does_not_warn_while_a_control_plane_may_restart_its_api_server() {
+    let coordinator = marking(running_with_marks().0.restarted());
+    coordinator.connect("cp2").marked(&coordinator, "the API server does not answer");
+    assert_eq!(coordinator.rollout().taint, "");
+}
+
 // Invariant: DRAIN-5
 #[test]
 fn rollout_continues_if_a_taint_update_times_out() {
