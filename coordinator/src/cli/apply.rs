@@ -68,15 +68,17 @@ pub(super) struct Planned {
     pub(super) needs_other_signers: bool,
     /// The options with which a refused request would get a plan; `None` if there are no such options.
     pub(super) consent: Option<Vec<String>>,
+    /// Whether the request comes from a document, which may have no name.
+    pub(super) is_document: bool,
 }
 
 impl Planned {
     /// Asks the coordinator for plans. If the request comes from an `UpgradePlan` document,
-    /// `document` is the name of that document. Otherwise `document` is empty.
+    /// `document` is the name of that document, which may be empty.
     pub(super) async fn ask(
         client: &mut Client,
         asked: MakePlanRequest,
-        document: String,
+        document: Option<String>,
     ) -> Result<Self, CliError> {
         let mut answer = older_coordinator::make_plan(client, &asked).await?;
         let (plan, onward, conduct) = (answer.plan.clone(), answer.onward.clone(), asked.conduct.clone());
@@ -84,10 +86,13 @@ impl Planned {
         let needs_other_signers = answer.signatures_required > 1;
         let own = Policy::try_from(asked.policy.clone().unwrap_or_default())?;
         let wider = answer.consent.as_mut().and_then(|consent| consent.policy.take()).map(Policy::try_from);
-        let consent = wider.transpose()?.map(|wider| consent::options(&own, &wider));
+        // Options cannot be combined with a document.
+        let wider = wider.transpose()?.filter(|_| document.is_none());
+        let consent = wider.map(|wider| consent::options(&own, &wider));
         let view = PlanAnswerView::new(answer, conduct.clone())?;
         Ok(Self {
-            order: ApplyRequest { plan, onward, conduct, document },
+            is_document: document.is_some(),
+            order: ApplyRequest { plan, onward, conduct, document: document.unwrap_or_default() },
             view,
             asked,
             terms,
@@ -127,9 +132,7 @@ pub(crate) async fn run(context: &CliContext, args: ApplyArgs) -> Result<Exit, C
     let to_version = request.to_version.clone();
     let mut planned = Planned::ask(&mut client, request, document).await?;
     // A document must say what runs, so its options are never changed.
-    if args.wanted.is_document() {
-        planned.consent = None;
-    } else {
+    if !planned.is_document {
         planned = args.start.settle_halts(context, &mut client, planned).await?;
     }
     let answer = &planned.view;
@@ -179,7 +182,7 @@ impl StartArgs {
             );
             confirm(remedy.question().to_owned()).await?;
             remedy.add_to(planned.asked.policy.get_or_insert_default());
-            planned = Planned::ask(client, planned.asked, planned.order.document).await?;
+            planned = Planned::ask(client, planned.asked, None).await?;
         }
         Ok(planned)
     }

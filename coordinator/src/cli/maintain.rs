@@ -51,7 +51,7 @@ pub(crate) async fn run(context: &CliContext, args: MaintainArgs) -> Result<Exit
         conduct,
         ..Default::default()
     };
-    let planned = Planned::ask(&mut client, request, String::new()).await?;
+    let planned = Planned::ask(&mut client, request, None).await?;
     let planned = start.settle_halts(context, &mut client, planned).await?;
     let Some(view) = &planned.view.plan else {
         return start.refuse(context, "the nodes cannot be maintained", planned);

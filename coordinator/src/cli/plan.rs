@@ -51,8 +51,6 @@ pub(crate) async fn run(context: &CliContext, args: PlanArgs) -> Result<Exit, Cl
     }
     planned.view.with_details = args.details;
     if planned.view.plan.is_none() {
-        // Options cannot be combined with a document.
-        planned.consent.take_if(|_| args.wanted.is_document());
         return refuse(context, &upgrade_refused(&to_version), &planned, args.output);
     }
     show(context, &planned.view, args.output)?;
@@ -81,7 +79,7 @@ pub(crate) fn show(context: &CliContext, view: &PlanAnswerView, args: OutputArgs
 pub(super) fn refuse(
     context: &CliContext,
     what: &str,
-    Planned { order, view, consent, .. }: &Planned,
+    Planned { view, consent, is_document, .. }: &Planned,
     args: OutputArgs,
 ) -> Result<Exit, CliError> {
     if args.output != Format::Table {
@@ -91,7 +89,7 @@ pub(super) fn refuse(
     }
     let command = consent.as_ref().map(|options| next_command::again(&next_command::words(), options));
     output::note(refusal::answer(what, view, command.as_deref(), context.error_paint).trim_end());
-    if !order.document.is_empty() && view.refusals.iter().any(|refusal| refusal.acceptable) {
+    if *is_document && view.refusals.iter().any(|refusal| refusal.acceptable) {
         output::note(next_command::ACCEPT_IN_DOCUMENT);
     }
     Ok(Exit::Refused)

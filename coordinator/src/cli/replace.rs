@@ -53,7 +53,7 @@ impl ReplaceArgs {
 
 pub(crate) async fn run(context: &CliContext, args: ReplaceArgs) -> Result<Exit, CliError> {
     let mut client = context.connect_options.connect().await?;
-    let planned = Planned::ask(&mut client, args.request(), String::new()).await?;
+    let planned = Planned::ask(&mut client, args.request(), None).await?;
     let planned = args.start.settle_halts(context, &mut client, planned).await?;
     if planned.view.plan.is_none() {
         let what = format!("{} cannot replace {}", args.with, args.old);

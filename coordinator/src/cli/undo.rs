@@ -51,7 +51,7 @@ pub(crate) async fn run(context: &CliContext, mut args: UndoArgs) -> Result<Exit
         conduct,
         ..Default::default()
     };
-    let planned = Planned::ask(&mut client, request, String::new()).await?;
+    let planned = Planned::ask(&mut client, request, None).await?;
     let mut planned = args.start.settle_halts(context, &mut client, planned).await?;
     args.start.rehearse_on_data(context, &client, &mut planned).await?;
     if planned.view.plan.is_none() {

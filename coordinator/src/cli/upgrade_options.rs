@@ -187,12 +187,12 @@ impl UpgradeSpecArgs {
                 }
                 let name = read.name().map(ToString::to_string).unwrap_or_default();
                 let target = Target::Release(read.clone().wanted().0);
-                (target, document::request(read), name)
+                (target, document::request(read), Some(name))
             }
             (None, Some(target)) => {
                 let any = UpgradePlan::new(KubernetesVersion::new(1, 0, 0), self.policy.policy()?);
                 let request = MakePlanRequest { to_version: String::new(), ..document::request(any) };
-                (target, request, String::new())
+                (target, request, None)
             }
             (None, None) => return Err(CliError::Usage("give a VERSION or --file FILE".to_owned())),
         };
@@ -217,13 +217,16 @@ pub(super) struct Wanted {
     pub(super) request: MakePlanRequest,
     /// The facts about add-ons, including the operator's.
     pub(super) table: Table,
-    /// The document's name; empty if there is no document, or if it has no name.
-    document: String,
+    /// The document's name, which may be empty; `None` if there is no document.
+    document: Option<String>,
 }
 
 impl Wanted {
     /// Returns the request for the release that the target stands for, and the document's name.
-    pub(super) async fn request(self, client: &mut Client) -> Result<(MakePlanRequest, String), CliError> {
+    pub(super) async fn request(
+        self,
+        client: &mut Client,
+    ) -> Result<(MakePlanRequest, Option<String>), CliError> {
         let to_version = self.target.release(client).await?.to_string();
         Ok((MakePlanRequest { to_version, ..self.request }, self.document))
     }
