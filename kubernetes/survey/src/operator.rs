@@ -31,6 +31,14 @@ pub enum OpenError {
          another one with --kubeconfig FILE"
     )]
     Kubeconfig(String),
+    /// The kubeconfig lacks the wanted context.
+    #[error("the kubeconfig has no context {name:?}. Hint: Choose one of {known:?} with --context NAME")]
+    NoContext {
+        /// The wanted context.
+        name: String,
+        /// The kubeconfig's contexts.
+        known: Vec<String>,
+    },
     /// The API server does not answer.
     #[error("cannot reach the API server at {server}. Cause: {why}")]
     Unreachable {
@@ -97,8 +105,7 @@ impl Cluster {
     /// Connects with the kubeconfig `file`. Without it, uses the files in `KUBECONFIG`, or else
     /// `~/.kube/config`, or else the service account of the pod in which this process runs.
     pub async fn open(file: Option<&Path>, context: Option<&str>) -> Result<Self, OpenError> {
-        let config = kubeconfig::config(file, context).await;
-        let mut config = config.map_err(|error| OpenError::Kubeconfig(described(&error)))?;
+        let mut config = kubeconfig::config(file, context).await?;
         if !matches!(config.cluster_url.scheme_str(), Some("https" | "http")) {
             return Err(OpenError::Kubeconfig("its field `server` does not begin with https://".to_owned()));
         }

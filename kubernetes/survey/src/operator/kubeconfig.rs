@@ -7,7 +7,10 @@ use std::time::Duration;
 use hyper_util::client::proxy::matcher::Matcher;
 use kube::Config;
 use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
+use liftlock_kube::failure::described;
 use secrecy::ExposeSecret;
+
+use super::OpenError;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -15,21 +18,21 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// See [`super::Cluster::open`].
-pub(super) async fn config(file: Option<&Path>, context: Option<&str>) -> Result<Config, KubeconfigError> {
+pub(super) async fn config(file: Option<&Path>, context: Option<&str>) -> Result<Config, OpenError> {
     let kubeconfig = match file.map_or_else(usual, read) {
-        Err(error) if file.is_none() && context.is_none() => return Config::incluster().map_err(|_| error),
-        read => read?,
+        Err(error) if file.is_none() && context.is_none() => {
+            return Config::incluster().map_err(|_| unusable(error));
+        }
+        read => read.map_err(unusable)?,
     };
     let options = KubeConfigOptions { context: context.map(str::to_owned), ..KubeConfigOptions::default() };
     let proxies: Vec<_> =
         kubeconfig.clusters.iter().filter_map(|one| one.cluster.clone()?.proxy_url).collect();
-    let contexts: Vec<_> = kubeconfig.contexts.iter().map(|context| context.name.clone()).collect();
+    let known: Vec<_> = kubeconfig.contexts.iter().map(|context| context.name.clone()).collect();
     let mut config =
         Config::from_custom_kubeconfig(kubeconfig, &options).await.map_err(|error| match error {
-            KubeconfigError::LoadContext(name) => {
-                KubeconfigError::LoadContext(format!("{name} is none of {contexts:?}"))
-            }
-            error => error,
+            KubeconfigError::LoadContext(name) => OpenError::NoContext { name, known },
+            error => unusable(error),
         })?;
     // kube compares `NO_PROXY` with the proxy's address instead of the server's.
     let is_own = proxies.iter().any(|proxy| proxy.parse().ok() == config.proxy_url);
@@ -39,6 +42,13 @@ pub(super) async fn config(file: Option<&Path>, context: Option<&str>) -> Result
     config.connect_timeout = Some(CONNECT_TIMEOUT);
     config.read_timeout = Some(READ_TIMEOUT);
     Ok(config)
+}
+
+fn unusable(error: KubeconfigError) -> OpenError {
+    OpenError::Kubeconfig(match error {
+        KubeconfigError::ReadConfig(cause, file) => format!("cannot read {}: {cause}", file.display()),
+        error => described(&error),
+    })
 }
 
 /// Unlike kube, kubectl skips the files in `KUBECONFIG` that do not exist.
