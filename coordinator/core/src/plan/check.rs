@@ -6,9 +6,10 @@ use liftlock_proto::plan::Policy;
 use liftlock_proto::version::KubernetesVersion;
 
 use super::gates::without_agents::{Answer, Seen, answers};
-use super::gates::{self, Gate};
+use super::gates::{self, Gate, Verdict};
 use super::minors::stops;
 use super::path::{Path, raise};
+use super::pipeline;
 use super::planning::arranged;
 use super::situation::Situation;
 
@@ -31,7 +32,10 @@ pub fn check(seen: &Seen, (from, to): (KubernetesVersion, KubernetesVersion), po
         raise(&mut report, stop, &BTreeSet::new());
     }
     let stops: Vec<_> = reports.iter().map(|(report, stop)| Situation::new(report, *stop)).collect();
-    let gates = answers(seen, &stops, (from, to), policy);
+    let mut gates = answers(seen, &stops, (from, to), policy);
+    if let Some(first) = stops.first().filter(|_| seen.nodes_unread.is_none()) {
+        gates.extend(closed_by_options(first, policy));
+    }
     let unchecked = gates::all().filter(|gate| gates.iter().all(|(known, ..)| known.name != gate.name));
     let mut plans = stops
         .iter()
@@ -39,4 +43,15 @@ pub fn check(seen: &Seen, (from, to): (KubernetesVersion, KubernetesVersion), po
         .filter_map(|situation| arranged(situation, situation.cluster()?, policy).ok());
     let path = plans.next().map(|first| Path { first, onward: plans.collect() });
     Checked { unchecked: unchecked.collect(), gates, path }
+}
+
+/// The gates that refuse these options for these Nodes. The others of their kind have not passed
+/// yet, because an agent may close them too.
+fn closed_by_options(situation: &Situation<'_>, policy: &Policy) -> impl Iterator<Item = Answer> {
+    let refusals = pipeline::option_rules(situation, policy);
+    gates::listed().filter_map(move |gate| {
+        let own = refusals.iter().filter(|refusal| refusal.rule == gate.name);
+        let findings: Vec<String> = own.map(|refusal| refusal.message.clone()).collect();
+        (!findings.is_empty()).then_some((gate, Verdict::Refused, findings))
+    })
 }

@@ -37,14 +37,20 @@ pub(super) fn cluster<'a>(
 
 /// What the options and the gates say against changing these nodes in place, accepted or not.
 pub(super) fn refusals(situation: &Situation<'_>, policy: &Policy) -> Vec<Refusal> {
+    let mut refusals = option_rules(situation, policy);
+    refusals.extend(gates::maintenance::refusals(situation, policy));
+    refusals.extend(hook_steps::refusals(situation, policy));
+    refusals.extend(closed_gates(situation, policy));
+    refusals
+}
+
+/// The part of [`refusals`] that needs only the options and the Nodes, and no agent.
+pub(super) fn option_rules(situation: &Situation<'_>, policy: &Policy) -> Vec<Refusal> {
     let mut refusals = shared_option_rules(policy);
     refusals.extend(pools::policy_rules(policy));
     refusals.extend(strategy::policy_rules(policy));
     refusals.extend(pools::cluster_rules(situation, policy));
     refusals.extend(blocked::refusals(situation, policy));
-    refusals.extend(gates::maintenance::refusals(situation, policy));
-    refusals.extend(hook_steps::refusals(situation, policy));
-    refusals.extend(closed_gates(situation, policy));
     refusals
 }
 

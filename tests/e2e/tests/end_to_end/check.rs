@@ -42,7 +42,7 @@ async fn check_needs_no_coordinator_and_counts_no_gate_of_the_agents_as_passed()
         .must_contain(&["older than v1.30.4"]);
     fails(&fleet, 1, &[&check[..], &["--context", "other"]].concat())
         .await
-        .must_contain(&["other", "kubeconfig"]);
+        .must_contain(&["the kubeconfig has no context \"other\"", "--context"]);
 }
 
 #[tokio::test]
@@ -61,6 +61,35 @@ async fn check_and_plan_make_the_same_forecast() {
     let accepted =
         ["check", "1.31", "--kubeconfig", admin.as_str(), "--accept", "api-outage,drain-will-halt"];
     run(&fleet, &accepted).await.must_contain(&["Accepted", "drain-will-halt: ", "debug"]);
+}
+
+#[tokio::test]
+async fn check_refuses_options_that_do_not_fit_the_nodes_as_plan_does() {
+    let fleet = small_fleet().await;
+    let admin = tree(&fleet, "cp1").at("/etc/kubernetes/admin.conf");
+    for (option, why) in [
+        ("--no-drain=cp9", "drain-options: --no-drain (`noDrain`) names \"cp9\""),
+        ("--on-blocked=w9=skip", "on-blocked: you set --on-blocked (`onBlocked`) for w9"),
+    ] {
+        let options = ["v1.31.2", "--accept", "api-outage", option];
+        let checked =
+            fleet.cli(&[&["check", "--kubeconfig", admin.as_str()], &options[..]].concat()).await.unwrap();
+        assert_eq!(checked.code, 3, "{checked:?}");
+        checked.stdout.must_contain(&[why, "Repair these problems, and check again"]);
+        fails(&fleet, 3, &[&["plan"], &options[..]].concat()).await.must_contain(&[why]);
+    }
+}
+
+#[tokio::test]
+async fn refusal_of_a_document_without_a_name_says_where_to_accept_the_gate() {
+    let fleet = small_fleet().await;
+    let file = fleet.folder().join("upgrade.yaml");
+    let document = "{apiVersion: liftlock.dev/v1, kind: UpgradePlan, spec: {toVersion: v1.31.2}}";
+    std::fs::write(&file, document).unwrap();
+    for verb in [&["plan"][..], &["apply", "--yes"]] {
+        let refusal = fails(&fleet, 3, &[verb, &["--file", file.as_str()]].concat()).await;
+        refusal.must_contain(&["api-outage", "`spec.policy.accepted`"]);
+    }
 }
 
 #[tokio::test]
