@@ -54,8 +54,9 @@ pub(crate) async fn during<T>(
     };
     let ended = meanwhile(Box::pin(work), Box::pin(watch)).await;
     let freed = reserve::free(cx, &backup.folder, &name()).await;
-    // After any other error, the command may still be running.
-    let has_ended = ended.as_ref().err().is_none_or(HostError::is_command_failure);
+    // After any other error, `kubeadm upgrade` may still be running. A brief writer never is, and an
+    // open record would take an operator's next edit for the plan's.
+    let has_ended = writer == Writer::Brief || ended.as_ref().err().is_none_or(HostError::is_command_failure);
     let closed = record.close(cx, backup, |file| has_ended && which(&file.path)).await;
     // If several fail, the command's error says most.
     ended.and_then(|result| closed.and(freed).map(|()| result))
