@@ -144,7 +144,7 @@ impl Command {
             if !is_resumed {
                 kubeadm_folders::note(cx, &backup.folder, true).await?;
             }
-            let run = Box::pin(written_files::during(cx, &backup, Writer::Upgrade, |_| true, run));
+            let run = Box::pin(written_files::during(cx, &backup, Writer::Kubeadm, |_| true, run));
             let ended = if backup.index.role.is_control_plane() {
                 Box::pin(config_maps::during(cx, &backup, is_resumed, run)).await
             } else {

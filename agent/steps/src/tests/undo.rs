@@ -1,16 +1,20 @@
 //! Tests the steps of an undo, from 1.34 back to 1.33. That undo has all of them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use liftlock_agent_node::yaml;
 use liftlock_model::sequence::UndoSequence;
-use liftlock_model::{Fault, Shape, Twin, Watch, World};
+use liftlock_model::{Fault, Meanwhile, Shape, Twin, Watch, World};
 use liftlock_proto::etcd_release::EtcdRelease;
 use liftlock_proto::plan::{Policy, Role};
+use liftlock_proto::step::Step;
 use liftlock_proto::version::KubernetesVersion;
 use liftlock_testing::sample::Sample;
+use serde_json::Value;
 
 use super::every_step::{continue_after_faults, run_twice, run_without_lease, sample, undo_after_faults};
-use super::harness::{FROM, Leased, TO, steps_of};
+use super::harness::{End, FROM, Leased, TO, steps_of};
 
 const OLD: KubernetesVersion = KubernetesVersion::new(1, 33, 4);
 const NEW: KubernetesVersion = KubernetesVersion::new(1, 34, 3);
@@ -163,5 +167,56 @@ fn rollback_never_gives_a_controller_a_newer_minor_than_its_api_server() {
         leased.carry_all();
         leased.twin.world().watch(Arc::new(Skew(newer)));
         assert_eq!(leased.unwind_from(leased.steps.len() - 1), Ok(()));
+    }
+}
+
+/// Kills the agent at each change of `work` until kubeadm starts. An operator then edits the manifest of
+/// `component`. After the rollback, it must be the manifest of `start` with this edit. Returns how many
+/// different contents the operator has found.
+fn edit_after_each_kill(
+    start: &Leased,
+    step: &str,
+    component: &str,
+    work: fn(&mut Leased, &Step) -> End,
+) -> usize {
+    const SPEC: [&str; 2] = ["\nspec:\n", "\nspec:\n  terminationGracePeriodSeconds: 47\n"];
+    let path = format!("/etc/kubernetes/manifests/{component}.yaml");
+    let parsed = |leased: &Leased| yaml::read::<Value>(&leased.read(&path).unwrap()).unwrap();
+    let (expected, at, step) = (start.fork(), start.position(step), start.step(step));
+    assert_eq!(expected.unwind_from(at), Ok(()));
+    expected.edit_manifest(component, SPEC[0], SPEC[1]);
+    let mut found = BTreeSet::new();
+    for nth in 1.. {
+        let mut leased = start.fork();
+        leased.twin.inject(leased.node, nth, Fault::AgentDies);
+        if work(&mut leased, &step) == End::Done || leased.twin.struck().unwrap().contains("kubeadm upgrade")
+        {
+            break;
+        }
+        found.insert(leased.read(&path));
+        leased.edit_manifest(component, SPEC[0], SPEC[1]);
+        leased.restart(Meanwhile::Ended);
+        assert_eq!(leased.unwind_from(at), Ok(()));
+        assert_eq!(parsed(&leased), parsed(&expected), "killed before {:?}", leased.twin.struck());
+    }
+    found.len()
+}
+
+#[test]
+fn edit_after_a_kill_in_the_agents_own_write_outlives_the_rollback() {
+    let starts = undone().1;
+    for (stage, step, component) in [
+        ("control plane of cp1", "kubeadm-downgrade", "kube-scheduler"),
+        ("etcd of cp1", "downgrade-etcd", "etcd"),
+    ] {
+        let mut leased = starts.iter().find(|(other, _)| other == stage).unwrap().1.fork();
+        leased.carry_until(step);
+        assert_eq!(edit_after_each_kill(&leased, step, component, Leased::carry), 2, "{step}");
+        assert_eq!(leased.carry(&leased.step(step)), End::Done);
+        assert_eq!(
+            edit_after_each_kill(&leased, step, component, |leased, step| leased.undo(step)),
+            2,
+            "{step}"
+        );
     }
 }

@@ -14,6 +14,7 @@ use liftlock_agent_engine::step::StepFailure;
 use liftlock_agent_host::{HostError, HostResult};
 use liftlock_agent_node::backup::Backup;
 
+use super::written_file::read;
 use super::written_files::{self, Writer};
 use crate::components::kubelet;
 use crate::components::static_pods::{
@@ -52,7 +53,7 @@ async fn put_back(cx: &Context, backup: Option<&Backup>, component: &str, from: 
     let Some(backup) = backup else { return write.await };
     // An invalid manifest may be an operator's edit with a typing error.
     backup.folder.keep_found(cx, &path).await?;
-    written_files::during(cx, backup, Writer::Brief, |file| file == path, write).await
+    written_files::during(cx, backup, Writer::Agent(read(cx, from).await?), |file| file == path, write).await
 }
 
 /// The static pods that this node must have, but whose manifests are missing or invalid.

@@ -17,13 +17,15 @@ use crate::components::static_pods::{Manifest, kubeadms_copies};
 const COPIES_KUBELETS_FROM: u16 = 27;
 
 /// Who writes for the plan.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Writer {
-    /// `kubeadm upgrade`. It can wait for minutes, in which an operator may repair a file.
-    Upgrade,
-    /// The agent itself, or a command that takes only a moment.
-    Brief,
+    /// kubeadm. It can outlive the agent, and wait for minutes in which an operator may repair a file.
+    Kubeadm,
+    /// The agent, which gives the file this content in one move.
+    Agent(Option<String>),
+    /// The agent, which gives the file the content that it would have without the plan.
+    Rollback,
     /// A command that has ended, and has left the file damaged.
     Failed,
 }
@@ -63,10 +65,10 @@ impl File {
         &mut self,
         cx: &Context,
         backup: &Backup,
-        writer: Writer,
+        writer: &Writer,
         boot: &str,
     ) -> HostResult<()> {
-        if self.writer.replace(writer).is_none() && writer == Writer::Upgrade && self.is_copied() {
+        if self.writer.replace(writer.clone()).is_none() && *writer == Writer::Kubeadm && self.is_copied() {
             (self.copies, self.patched_from) = (self.kubeadms_copies(cx, backup).await?, self.seen.clone());
         }
         self.boot = Some(boot.to_owned());
@@ -80,6 +82,11 @@ impl File {
     /// Whether a power cut has ended the file's writer.
     pub(super) fn is_torn(&self, boot: &str) -> bool {
         self.boot.as_deref().is_some_and(|own| own != boot)
+    }
+
+    /// Whether the file has a writer that cannot be running when a step starts.
+    pub(super) fn is_left(&self, boot: &str) -> bool {
+        self.is_torn(boot) || self.writer.as_ref().is_some_and(|writer| *writer != Writer::Kubeadm)
     }
 
     /// Whether kubeadm keeps a copy when it replaces this file.
@@ -124,32 +131,37 @@ impl File {
             return Ok(false);
         }
         let copies = self.kubeadms_copies(cx, backup).await?;
-        let is_edit = match self.writer {
+        let is_edit = match &self.writer {
             None | Some(Writer::Failed) => true,
-            Some(Writer::Upgrade) if copies != self.copies => false,
-            Some(Writer::Upgrade) if self.component().is_some() => {
+            Some(Writer::Kubeadm) if copies != self.copies => false,
+            Some(Writer::Kubeadm) if self.component().is_some() => {
                 self.image(now.as_deref()) == self.image(self.seen.as_deref())
             }
             // A power cut may have lost the copy.
-            Some(Writer::Upgrade) if self.patched_from.is_some() && !self.is_torn(boot) => cx
+            Some(Writer::Kubeadm) if self.patched_from.is_some() && !self.is_torn(boot) => cx
                 .host
                 .packages
                 .binary_version("kubeadm")
                 .await
                 .is_ok_and(|it| it.minor >= COPIES_KUBELETS_FROM),
             // On a control plane, kubeadm also changes the server in the kubelet's kubeconfig.
-            Some(Writer::Upgrade)
+            Some(Writer::Kubeadm)
                 if self.path.ends_with("kubelet.conf") && backup.index.role.is_control_plane() =>
             {
                 false
             }
-            Some(Writer::Upgrade) => match self.seen.as_deref().zip(now.as_deref()) {
+            Some(Writer::Kubeadm) => match self.seen.as_deref().zip(now.as_deref()) {
                 Some((before, now)) => {
                     renewal::cannot_explain(&cx.host, &backup.folder, &self.path, before, now).await?
                 }
                 None => false,
             },
-            Some(Writer::Brief) => false,
+            // The edit may be one of the new content, and must not bring the agent's change along.
+            Some(Writer::Agent(content)) => {
+                self.seen.clone_from(content);
+                now != self.seen
+            }
+            Some(Writer::Rollback) => now != self.without_plan,
         };
         if is_edit {
             self.without_plan = now.as_deref().map(|edited| self.merged(edited));

@@ -38,9 +38,9 @@ pub(crate) async fn during<T>(
     which: impl Fn(&Utf8Path) -> bool,
     work: impl Future<Output = HostResult<T>>,
 ) -> HostResult<T> {
-    let mut record = WrittenFiles::begin(cx, backup, writer, &which).await?;
+    let mut record = WrittenFiles::begin(cx, backup, &writer, &which).await?;
     let watch = async {
-        if writer != Writer::Upgrade || !backup.index.role.is_control_plane() {
+        if writer != Writer::Kubeadm || !backup.index.role.is_control_plane() {
             return HostResult::Ok(());
         }
         loop {
@@ -54,15 +54,32 @@ pub(crate) async fn during<T>(
     };
     let ended = meanwhile(Box::pin(work), Box::pin(watch)).await;
     let freed = reserve::free(cx, &backup.folder, &name()).await;
-    // After any other error, `kubeadm upgrade` may still be running. A brief writer never is, and an
-    // open record would take an operator's next edit for the plan's.
-    let has_ended = writer == Writer::Brief || ended.as_ref().err().is_none_or(HostError::is_command_failure);
+    // After any other error, kubeadm may still be running.
+    let has_ended =
+        writer != Writer::Kubeadm || ended.as_ref().err().is_none_or(HostError::is_command_failure);
     let closed = record.close(cx, backup, |file| has_ended && which(&file.path)).await;
     // If several fail, the command's error says most.
     ended.and_then(|result| closed.and(freed).map(|()| result))
 }
 
-/// Repairs the files whose writer a power cut has ended. Returns whether any was damaged.
+/// Replaces the content of the node's file at `path` for the plan. `None` removes the file.
+pub(crate) async fn rewrite(
+    cx: &Context,
+    backup: &Backup,
+    path: &str,
+    content: Option<&str>,
+) -> HostResult<()> {
+    let (files, file) = (&cx.host.files, cx.host.layout.at(path));
+    let write = async {
+        match content {
+            Some(content) => files.rewrite(&cx.permit()?, &file, content.as_bytes()).await,
+            None => files.remove_file(&cx.permit()?, &file).await,
+        }
+    };
+    during(cx, backup, Writer::Agent(content.map(str::to_owned)), |file| file == path, write).await
+}
+
+/// Puts right the files whose writer a crash or a power cut has ended. Returns whether any was damaged.
 pub(crate) async fn recover(cx: &Context) -> HostResult<bool> {
     let Some(folder) = Folder::newest(cx).await? else { return Ok(false) };
     // A step that needs a damaged backup says so itself. The others can still be undone.
@@ -70,7 +87,7 @@ pub(crate) async fn recover(cx: &Context) -> HostResult<bool> {
         return Ok(false);
     };
     let boot = cx.host.boot_id().await?;
-    let is_left = |file: &File| file.is_torn(&boot) || file.writer == Some(Writer::Failed);
+    let is_left = |file: &File| file.is_left(&boot);
     if record.0.iter().any(is_left)
         && let Some(backup) = Backup::find(cx).await?
     {
@@ -86,7 +103,7 @@ pub(crate) async fn take_back(
     backup: &Backup,
     which: impl Fn(&Utf8Path) -> bool,
 ) -> Result<(), StepFailure> {
-    let mut record = WrittenFiles::begin(cx, backup, Writer::Brief, &which).await?;
+    let mut record = WrittenFiles::begin(cx, backup, &Writer::Rollback, &which).await?;
     let mut ended = Ok(());
     for file in record.0.iter_mut().filter(|file| which(&file.path)) {
         if ended.is_ok() {
@@ -115,7 +132,7 @@ impl WrittenFiles {
         let mut record = match backup.folder.read_json(&cx.host, &name()).await? {
             Some(record) => record,
             // An earlier release has made the backup, and may have run kubeadm since.
-            None => Self::of_copies(cx, &backup.folder, Some(Writer::Upgrade)).await?,
+            None => Self::of_copies(cx, &backup.folder, Some(Writer::Kubeadm)).await?,
         };
         record.look(cx, backup, |_| true).await?;
         Ok(record)
@@ -139,7 +156,7 @@ impl WrittenFiles {
         let mut files = Vec::new();
         for path in paths {
             let seen = read(cx, &folder.copy_of(path.as_str())).await?;
-            files.push(File::new(path, seen, writer));
+            files.push(File::new(path, seen, writer.clone()));
         }
         Ok(Self(files))
     }
@@ -151,12 +168,13 @@ impl WrittenFiles {
     async fn begin(
         cx: &Context,
         backup: &Backup,
-        writer: Writer,
+        writer: &Writer,
         which: impl Fn(&Utf8Path) -> bool,
     ) -> HostResult<Self> {
         let (mut record, boot) = (Self::current(cx, backup).await?, cx.host.boot_id().await?);
-        let is_resumed = record.0.iter().all(|file| file.writer == Some(writer) && !file.is_torn(&boot))
-            && reserve::is_taken(cx, &backup.folder, &name()).await?;
+        let is_resumed =
+            record.0.iter().all(|file| file.writer.as_ref() == Some(writer) && !file.is_torn(&boot))
+                && reserve::is_taken(cx, &backup.folder, &name()).await?;
         for file in record.0.iter_mut().filter(|file| which(&file.path)) {
             file.begin(cx, backup, writer, &boot).await?;
         }

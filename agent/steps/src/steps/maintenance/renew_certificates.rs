@@ -97,7 +97,7 @@ async fn restore(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
 /// kubeadm skips a certificate without an error, so the files must show what it has done.
 async fn renew(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     let (files, layout) = (&cx.host.files, &cx.host.layout);
-    let rewritten = rewritten(cx).await?;
+    let (rewritten, written) = (rewritten(cx).await?, WrittenFiles::current(cx, backup).await?);
     let run = async {
         let ended = cx.run("kubeadm", &argv::kubeadm_renew_certificates(), &kubelet::LIMITS.into()).await;
         for path in &rewritten {
@@ -105,9 +105,8 @@ async fn renew(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
         }
         ended
     };
-    written_files::during(cx, backup, Writer::Brief, |path| rewritten.iter().any(|one| one == path), run)
+    written_files::during(cx, backup, Writer::Kubeadm, |path| rewritten.iter().any(|one| one == path), run)
         .await?;
-    let written = WrittenFiles::current(cx, backup).await?;
     let (mut is_any_new, mut skipped) = (false, Vec::new());
     for (path, missing_key) in leaf_files(&cx.host).await? {
         let Some(old) = written.without_plan(backed_up_as(cx, &path).await?.as_str()) else {

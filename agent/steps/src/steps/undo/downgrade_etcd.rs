@@ -19,7 +19,7 @@ use liftlock_proto::etcd_release::EtcdRelease;
 use crate::components::static_pods::{Manifest, path_of};
 use crate::disturbance::Disturbance;
 use crate::progress::api::{RETRY_INTERVAL, retry_transient};
-use crate::written::written_files::{self, Writer};
+use crate::written::written_files;
 
 /// How long the members may take to convert their data. They look for this work every four seconds.
 const CONVERSION: Duration = Duration::from_mins(5);
@@ -96,12 +96,10 @@ impl StepRunner for DowngradeEtcd {
         } else {
             cx.timed(TimeSpent::Wait, self.convert_data(cx)).await?;
             let lower = async {
-                let (files, path) = (&cx.host.files, cx.host.layout.at(&path_of("etcd")));
-                let manifest =
-                    downgrade::manifest(&files.read(&path).await?.unwrap_or_default(), self.release)?;
-                let write = async { files.rewrite(&cx.permit()?, &path, manifest.as_bytes()).await };
-                Ok(written_files::during(cx, &backup, Writer::Brief, |file| file == path_of("etcd"), write)
-                    .await?)
+                let path = path_of("etcd");
+                let newer = cx.host.files.read(&cx.host.layout.at(&path)).await?.unwrap_or_default();
+                let manifest = downgrade::manifest(&newer, self.release)?;
+                Ok(written_files::rewrite(cx, &backup, &path, Some(&manifest)).await?)
             };
             Disturbance::StaticPods.forward(cx, None, Box::pin(lower)).await
         };

@@ -18,8 +18,7 @@ use crate::kubeadm::command::Command;
 use crate::kubeadm::control_plane;
 use crate::progress::api::retry_transient;
 use crate::steps::upgrade::kubeadm_upgrade_apply::KubeadmUpgradeApply;
-use crate::written::missing_manifests;
-use crate::written::written_files::{self, Writer};
+use crate::written::{missing_manifests, written_files};
 
 /// The step is checked and rolled back like an upgrade to the earlier version.
 pub(crate) struct KubeadmDowngrade(pub(crate) KubeadmUpgradeApply);
@@ -35,14 +34,10 @@ impl KubeadmDowngrade {
 
 /// The manifest at `path` with the image of `version`. `None` unless it is that of a newer
 /// controller manager or scheduler.
-fn lowered(path: &str, manifest: &[u8], version: KubernetesVersion) -> Option<Vec<u8>> {
+fn lowered(path: &str, manifest: &[u8], version: KubernetesVersion) -> Option<String> {
     let component = LEADERS.into_iter().find(|component| path_of(component) == path)?;
     let image = Manifest::parse(component, manifest).filter(|found| found.version() > Some(version))?.image;
-    Some(
-        String::from_utf8_lossy(manifest)
-            .replace(&image, &with_tag(&image, &version.to_string()))
-            .into_bytes(),
-    )
+    Some(String::from_utf8_lossy(manifest).replace(&image, &with_tag(&image, &version.to_string())))
 }
 
 /// The undo has taken all kubelets back, but someone may have upgraded or joined a worker since.
@@ -81,8 +76,7 @@ impl StepRunner for KubeadmDowngrade {
                     if let Some(manifest) =
                         lowered(&path, &files.read(&file).await?.unwrap_or_default(), self.0.version)
                     {
-                        let write = async { files.rewrite(&cx.permit()?, &file, &manifest).await };
-                        written_files::during(cx, &backup, Writer::Brief, |file| file == path, write).await?;
+                        written_files::rewrite(cx, &backup, &path, Some(&manifest)).await?;
                     }
                 }
                 Ok(())

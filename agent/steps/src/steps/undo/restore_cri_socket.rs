@@ -7,7 +7,7 @@ use liftlock_agent_engine::step::{Observed, PreState, StepFailure, StepRunner};
 use liftlock_agent_node::backup::Backup;
 
 use crate::components::kubelet::{self, INSTANCE_CONFIGURATION};
-use crate::written::written_files::{self, Writer};
+use crate::written::written_files;
 
 const FLAGS: &str = "/var/lib/kubelet/kubeadm-flags.env";
 const VARIABLE: &str = "KUBELET_KUBEADM_ARGS=\"";
@@ -24,21 +24,17 @@ impl StepRunner for RestoreCriSocket {
 
     async fn run(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::require(cx).await?;
-        let (files, layout) = (&cx.host.files, &cx.host.layout);
         let socket = cx.host.runtime.endpoint().await?.url;
         kubelet::set_cri_socket(cx, &socket).await?;
-        let write = async {
-            let flags = files.read(&layout.at(FLAGS)).await?.unwrap_or_default();
-            if let Some((before, rest)) = String::from_utf8_lossy(&flags).split_once(VARIABLE)
-                && !rest.contains(FLAG)
-            {
-                let space = if rest.starts_with('"') { "" } else { " " };
-                let flags = format!("{before}{VARIABLE}{FLAG}={socket}{space}{rest}");
-                files.rewrite(&cx.permit()?, &layout.at(FLAGS), flags.as_bytes()).await?;
-            }
-            files.remove_file(&cx.permit()?, &layout.at(INSTANCE_CONFIGURATION)).await
-        };
-        Ok(written_files::during(cx, &backup, Writer::Brief, written_files::is_kubelets, write).await?)
+        let flags = cx.host.files.read(&cx.host.layout.at(FLAGS)).await?.unwrap_or_default();
+        if let Some((before, rest)) = String::from_utf8_lossy(&flags).split_once(VARIABLE)
+            && !rest.contains(FLAG)
+        {
+            let space = if rest.starts_with('"') { "" } else { " " };
+            let flags = format!("{before}{VARIABLE}{FLAG}={socket}{space}{rest}");
+            written_files::rewrite(cx, &backup, FLAGS, Some(&flags)).await?;
+        }
+        Ok(written_files::rewrite(cx, &backup, INSTANCE_CONFIGURATION, None).await?)
     }
 
     /// The Node keeps its annotation, which the newer kubeadm ignores.
