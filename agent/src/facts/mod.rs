@@ -137,6 +137,7 @@ pub async fn gather(host: &Host, resources: &Resources) -> NodeFacts {
         cluster,
         errors: errors.0,
         control_plane_version,
+        controllers_version: controllers_version(host).await,
         drift,
         drift_unread,
         edits,
@@ -260,6 +261,17 @@ fn api_server_version(running: &[RunningContainer]) -> String {
     tags.find_map(|tag| tag.parse::<KubernetesVersion>().ok())
         .map(|version| version.to_string())
         .unwrap_or_default()
+}
+
+/// The older version of the controller manager and the scheduler. Their manifests tell it even while
+/// they do not run. The search for edits reports a manifest that cannot be read.
+async fn controllers_version(host: &Host) -> String {
+    let mut versions = Vec::new();
+    for name in ["kube-controller-manager", "kube-scheduler"] {
+        let pod = static_pod::StaticPod::read(host.files.as_ref(), &host.layout, name).await.ok().flatten();
+        versions.extend(pod.and_then(|pod| tag(&pod.image)?.parse::<KubernetesVersion>().ok()));
+    }
+    versions.iter().min().map(ToString::to_string).unwrap_or_default()
 }
 
 /// The resident memory of this process in bytes, or 0 if it is unknown.

@@ -294,6 +294,11 @@ impl NodeReport {
         self.agent.is_none() && self.object.as_ref().is_some_and(NodeObject::runs_windows)
     }
 
+    /// The known versions of the node's API server and controllers.
+    pub fn control_plane_versions(&self) -> impl Iterator<Item = KubernetesVersion> {
+        self.agent.iter().flat_map(|agent| [agent.control_plane_version, agent.controllers_version]).flatten()
+    }
+
     /// The version that the node's kubelet reports.
     pub fn kubelet_version(&self) -> Option<KubernetesVersion> {
         self.object.as_ref().and_then(|object| object.kubelet_version)
@@ -311,6 +316,8 @@ pub struct AgentReport {
     pub control_plane: bool,
     /// The version of the running kube-apiserver; `None` on workers and if it is unknown.
     pub control_plane_version: Option<KubernetesVersion>,
+    /// The older version of the controller manager and the scheduler; `None` if it is unknown.
+    pub controllers_version: Option<KubernetesVersion>,
     /// The versions for which the repositories offer kubeadm, kubelet and kubectl.
     pub offered: Vec<KubernetesVersion>,
     /// Where the node gets its packages from.

@@ -54,6 +54,7 @@ pub(super) fn cluster(control_planes: u32, workers: u32, present: KubernetesVers
             connected: true,
             control_plane,
             control_plane_version: control_plane.then_some(present),
+            controllers_version: None,
             offered: (present.minor..=present.minor + 3).map(version).collect(),
             packages: PackageSource::default(),
             errors: Vec::new(),

@@ -126,6 +126,7 @@ fn without_claim(node: &NodeName, facts: v1::NodeFacts, why: &str) -> v1::NodeFa
         control_plane: false,
         cluster: None,
         control_plane_version: String::new(),
+        controllers_version: String::new(),
         errors,
         ..facts
     }

@@ -37,10 +37,12 @@ const EXERCISED: [&str; 18] = [
 /// - `2957`: An agent restarted on a full disk, and a later edit passed for kubeadm's change.
 /// - `3360`: A restarted coordinator never asked a control plane that connected after the workers.
 /// - `3660`: After an abort, a half-installed kubelet counted as not installed.
+/// - `4233`: After an aborted undo, the next minor's API server met a controller manager two minors older.
 /// - `6244`: The agent could not write a manifest, and a later edit of it passed for the plan's change.
 /// - `7314`: The only hint about a Node that was reset was to repair it.
 /// - `9023`: A rollback waited for the agent of a node that had left, and refused the abort that it advised.
-const LESSONS: [u64; 14] = [136, 144, 299, 500, 2335, 2492, 2830, 2926, 2957, 3360, 3660, 6244, 7314, 9023];
+const LESSONS: [u64; 15] =
+    [136, 144, 299, 500, 2335, 2492, 2830, 2926, 2957, 3360, 3660, 4233, 6244, 7314, 9023];
 
 #[test]
 fn random_lives_break_no_invariant() {

@@ -257,6 +257,7 @@ pub fn agent_report(facts: &v1::NodeFacts, connected: bool) -> AgentReport {
         not_joined: facts.not_joined,
         control_plane: facts.control_plane,
         control_plane_version: facts.control_plane_version.parse().ok(),
+        controllers_version: facts.controllers_version.parse().ok(),
         offered: facts.offered_versions.iter().filter_map(|text| text.parse().ok()).collect(),
         packages: facts.packages.clone().map(Into::into).unwrap_or_default(),
         errors: facts.errors.clone(),

@@ -471,16 +471,14 @@ fn stop_versions(
 /// upgraded to `present`, the version that the control plane runs now.
 fn lags(node: &NodeReport, present: KubernetesVersion) -> bool {
     let next = KubernetesVersion { minor: present.minor.saturating_add(1), ..present };
-    let control_plane = node.agent.as_ref().and_then(|agent| agent.control_plane_version);
-    control_plane.is_some_and(|version| version.minor < present.minor)
+    node.control_plane_versions().any(|version| version.minor < present.minor)
         || node.kubelet_version().is_some_and(|version| is_too_old(version, next))
 }
 
 /// Whether the node has a kubelet or a control plane component that is older than `present`.
 /// `present` is the version of the cluster's control plane.
 fn is_behind(node: &NodeReport, present: KubernetesVersion) -> bool {
-    let control_plane = node.agent.as_ref().and_then(|agent| agent.control_plane_version);
-    control_plane.into_iter().chain(node.kubelet_version()).any(|version| version < present)
+    node.control_plane_versions().chain(node.kubelet_version()).any(|version| version < present)
 }
 
 impl StopVersion {
@@ -631,7 +629,7 @@ pub(super) fn raise(report: &mut ClusterReport, version: KubernetesVersion, spar
         }
         let Some(agent) = &mut node.agent else { continue };
         if control_plane {
-            agent.control_plane_version = Some(version);
+            (agent.control_plane_version, agent.controllers_version) = (Some(version), Some(version));
             agent.drift = Ok(Vec::new());
         }
         // kubeadm overwrites its files during the upgrade. A manual edit survives only if it is marked

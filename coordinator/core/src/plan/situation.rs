@@ -186,10 +186,11 @@ impl<'a> Candidate<'a> {
     }
 
     /// Whether the node runs the version `target`. On a worker, the kubelet must have this version.
-    /// On a control plane, both the kubelet and the API server must have it.
+    /// On a control plane, the API server and the controllers must have it too.
     pub fn runs(&self, target: KubernetesVersion) -> bool {
         let control_plane = !self.control_plane()
-            || self.agent().and_then(|agent| agent.control_plane_version) == Some(target);
+            || (self.agent().is_some_and(|agent| agent.control_plane_version.is_some())
+                && self.node.control_plane_versions().all(|version| version == target));
         control_plane && self.kubelet_version() == Some(target)
     }
 }

@@ -299,6 +299,16 @@ fn outdated_kubelet_is_upgraded_before_the_control_planes() {
     assert_eq!(versions(&path), [(minor(19, 7), minor(20, 7)), (minor(20, 7), minor(21, 2))]);
 }
 
+#[test]
+fn controllers_that_an_aborted_undo_has_lowered_catch_up_before_the_next_minor() {
+    let mut report = report(3, 2, minor(32, 7));
+    report.agent_mut("cp2").controllers_version = Some(minor(31, 7));
+    assert_eq!(raised_at(&path(&report, minor(32, 7))), [["cp2"]]);
+    let path = path(&report, minor(33, 2));
+    assert_eq!(raised_at(&path)[0], ["cp2"]);
+    assert_eq!(path.plans().map(|plan| plan.to_version).collect::<Vec<_>>(), [minor(32, 7), minor(33, 2)]);
+}
+
 /// Whether the kubelet's version is within Kubernetes' version skew limit. A kubelet may be at most
 /// two minors behind the API server, or three if the kubelet is 1.25 or newer.
 fn within_the_skew(kubelet: KubernetesVersion, server: KubernetesVersion) -> bool {

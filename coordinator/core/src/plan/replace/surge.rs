@@ -310,6 +310,7 @@ fn simulate_replacement(report: &mut ClusterReport, version: KubernetesVersion, 
             agent.not_joined = !joins;
             agent.control_plane = joins && control_plane;
             agent.control_plane_version = agent.control_plane.then_some(version);
+            agent.controllers_version = agent.control_plane_version;
         }
         let kubelet_version = Some(version);
         let object = NodeObject { kubelet_version, control_plane, ready: true, ..NodeObject::default() };
