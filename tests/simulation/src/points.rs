@@ -37,7 +37,7 @@ const FAILS: u64 = 6;
 fn faults() -> Vec<ScheduledFault> {
     let mut faults = Vec::new();
     for node in ["cp1", "cp2", "w1"].map(str::to_owned) {
-        for what in End::ALL {
+        for what in [End::Agent, End::AgentOnly, End::Power] {
             let ends =
                 |at| ScheduledFault::Ends { node: node.clone(), at, what, away: Duration::from_secs(10) };
             faults.push(ends(Moment::Change(0)));

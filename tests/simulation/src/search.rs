@@ -3,6 +3,7 @@
 //! are needed to reproduce the violation.
 
 use std::collections::BTreeMap;
+use std::io::{Write as _, stdout};
 use std::num::ParseFloatError;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
@@ -204,7 +205,6 @@ pub fn shortest(
 }
 
 /// Runs the program `simulate`.
-#[expect(clippy::print_stdout, reason = "the program prints its result")]
 pub fn main() -> Result<ExitCode> {
     let args = Args::parse();
     let authority = authority()?;
@@ -213,14 +213,15 @@ pub fn main() -> Result<ExitCode> {
         let first = args.seed.unwrap_or(1);
         let tally =
             life::simulate(first..first.saturating_add(lives), jobs, args.verbose, &authority, |lived| {
+                // If the output is closed, the tally's line fails too, and says so.
                 if lives == 1 && !args.json {
-                    println!("{}", lived.history.join("\n"));
+                    _ = writeln!(stdout(), "{}", lived.history.join("\n"));
                 }
                 if let Some(violation) = lived.violation.as_ref().filter(|_| !args.json) {
-                    println!("seed {}: {violation}", lived.seed);
+                    _ = writeln!(stdout(), "seed {}: {violation}", lived.seed);
                 }
             });
-        println!("{}", serde_json::to_string(&tally)?);
+        writeln!(stdout(), "{}", serde_json::to_string(&tally)?)?;
         return Ok(if tally.passed == tally.lives { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }
     let (first, schedules) = match (args.seed, args.schedules) {
@@ -233,25 +234,26 @@ pub fn main() -> Result<ExitCode> {
         simulate(first, schedules, jobs, args.sabotage, &authority)
     };
     if let Some((schedule, violation)) = &report.broken {
-        println!("{violation}\nwith {schedule}");
+        writeln!(stdout(), "{violation}\nwith {schedule}")?;
         let shortest = shortest(schedule, violation.invariant, args.sabotage, &authority);
-        println!("The shortest schedule that breaks the same invariant: {shortest}");
+        writeln!(stdout(), "The shortest schedule that breaks the same invariant: {shortest}")?;
         for line in run_one(&shortest, args.sabotage, &authority, true).story {
-            println!("{line}");
+            writeln!(stdout(), "{line}")?;
         }
     } else if schedules == 1 && !args.json {
         let schedule = Schedule::of(first);
-        println!("{schedule}");
+        writeln!(stdout(), "{schedule}")?;
         for line in run_one(&schedule, args.sabotage, &authority, true).story {
-            println!("{line}");
+            writeln!(stdout(), "{line}")?;
         }
     } else if !args.json {
         let (each, events, faults) = report.of_each()?;
         let schedules = report.schedules;
-        println!(
+        writeln!(
+            stdout(),
             "{schedules} schedules on {jobs} threads; on average {each:?}, {events:.0} events and {faults:.2} faults each"
-        );
+        )?;
     }
-    println!("{}", serde_json::to_string(&report)?);
+    writeln!(stdout(), "{}", serde_json::to_string(&report)?)?;
     Ok(if report.violations == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
