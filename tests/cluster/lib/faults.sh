@@ -16,27 +16,6 @@ kubeadm_upgrades() {
   within 60 "kubeadm upgrade on $1" kubeadm_upgrade_pid "$1"
 }
 
-# kubeadm_fails: denies the Job with which kubeadm checks the cluster. The gate kubeadm-job only tries
-# a dry run. So a rollout starts, and the real kubeadm fails.
-kubeadm_fails() {
-  kubectl_ create --filename - << 'POLICY'
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicy
-metadata: {name: no-jobs}
-spec:
-  matchConstraints:
-    resourceRules: [{apiGroups: [batch], apiVersions: [v1], operations: [CREATE], resources: [jobs]}]
-  validations: [{expression: "request.dryRun == true"}]
----
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicyBinding
-metadata: {name: no-jobs}
-spec: {policyName: no-jobs, validationActions: [Deny]}
-POLICY
-}
-
-kubeadm_works() { kubectl_ delete {validatingadmissionpolicybinding,validatingadmissionpolicy}/no-jobs; }
-
 # kill_between_renames NODE COMPONENT: kills the running kubeadm after it has moved the component's
 # manifest away and before it moves the new one in. strace does not let the first rename return, so
 # the result does not depend on timing. It cannot pick the second rename instead: strace counts

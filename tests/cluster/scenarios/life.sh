@@ -26,7 +26,21 @@ before_kubeadm() { [[ $1 != cp* ]] || keys_write "$1" old; }
 before() {
   install_ --sign "$KEY" --yes
   kubectl_ create namespace life
-  kubeadm_fails
+  # The gate kubeadm-job only tries a dry run. So the upgrade starts, and the real kubeadm fails.
+  kubectl_ create --filename - << 'POLICY'
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: no-jobs}
+spec:
+  matchConstraints:
+    resourceRules: [{apiGroups: [batch], apiVersions: [v1], operations: [CREATE], resources: [jobs]}]
+  validations: [{expression: "request.dryRun == true"}]
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: no-jobs}
+spec: {policyName: no-jobs, validationActions: [Deny]}
+POLICY
   operator_works installed old
 }
 
@@ -50,7 +64,7 @@ repaired() {
   node=$(halted_at) || die "kubeadm has not failed"
   liftlock logs "$node" --step kubeadm-upgrade-apply > "$LOGS/halt.txt"
   all_is_kept
-  kubeadm_works
+  kubectl_ delete {validatingadmissionpolicybinding,validatingadmissionpolicy}/no-jobs
   edit_kubeadms_files
   for node in $(control_planes); do keys_write "$node" new old; done
   api_servers_restart
