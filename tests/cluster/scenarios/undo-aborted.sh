@@ -19,7 +19,8 @@ before() {
   has_image kube-apiserver "${VIA[0]}" || die "the API server has gone back"
   has_image kube-controller-manager "$FROM" || die "the controller manager has not gone back"
   liftlock abort
-  planned -o json > "$LOGS/path.json" || die "the plan is refused: see $LOGS/path.json"
+  planned > "$LOGS/path.txt" || die "the plan is refused: see $LOGS/path.txt"
+  lacks kube-scheduler.yaml cat "$LOGS/path.txt" || die "the defaults of the newer kubeadm pass for edits"
 }
 
 proof() {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use liftlock_agent_engine::context::Context;
 use liftlock_agent_host::{Host, HostResult};
-use liftlock_proto::image::tag;
+use liftlock_proto::image::{tag, with_tag};
 use liftlock_proto::version::KubernetesVersion;
 
 use super::diff::{self, Difference};
@@ -39,8 +39,9 @@ pub async fn differences(
     let Some(why) = diff::uncheckable_reason(kubeadm, running) else {
         return diff::find(host, running).await.map(Ok);
     };
-    let (mut recorded, mut found) = (newest_record(host).await?, Vec::new());
-    for (path, now) in present(host).await? {
+    let present = present(host).await?;
+    let (mut recorded, mut found) = (newest_record(host, &present).await?, Vec::new());
+    for (path, now) in present {
         let Some(version) = version_of(&path, &now).filter(|_| kubeadm.minor >= FIRST_WITH_PATCHES) else {
             return Ok(Err(why));
         };
@@ -67,16 +68,34 @@ async fn present(host: &Host) -> HostResult<Manifests> {
 }
 
 /// Empty if no backup has a record.
-async fn newest_record(host: &Host) -> HostResult<Manifests> {
+async fn newest_record(host: &Host, present: &Manifests) -> HostResult<Manifests> {
     let names = host.files.list(&host.layout.backups()).await?;
     let mut names: Vec<BackupName> = names.iter().filter_map(|name| name.parse().ok()).collect();
     names.sort_by_key(BackupName::taken_at_ms);
     for name in names.iter().rev() {
-        if let Some(record) = Folder::of(host, name).read_json(host, &file_name()).await? {
-            return Ok(record);
+        let folder = Folder::of(host, name);
+        let Some(mut record) = folder.read_json::<Manifests>(host, &file_name()).await? else { continue };
+        for (path, made) in &mut record {
+            let copy = host.files.read(&folder.copy_of(path)).await?.unwrap_or_default();
+            let copy = String::from_utf8_lossy(&copy);
+            if let Some(lowered) = present.get(path).and_then(|now| lowered_like(path, made, &copy, now)) {
+                *made = lowered;
+            }
         }
+        return Ok(record);
     }
     Ok(Manifests::new())
+}
+
+/// `made` with the version of `now`, if `now` is the backup's `copy` with only a lower version. An undo
+/// starts like this, and the earlier kubeadm would take the newer one's defaults for edits.
+fn lowered_like(path: &str, made: &str, copy: &str, now: &str) -> Option<String> {
+    let version = version_of(path, now).filter(|version| Some(*version) < version_of(path, copy))?;
+    let lowered = |manifest: &str| {
+        let image = StaticPod::parse(component(path), manifest.as_bytes()).ok()?.image;
+        Some(manifest.replace(&image, &with_tag(&image, &version.to_string())))
+    };
+    lowered(made).filter(|_| lowered(copy).as_deref() == Some(now))
 }
 
 fn version_of(path: &str, manifest: &str) -> Option<KubernetesVersion> {
@@ -85,4 +104,26 @@ fn version_of(path: &str, manifest: &str) -> Option<KubernetesVersion> {
 
 fn file_name() -> String {
     format!("{WRITTEN_PREFIX}without-edits.json")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn scheduler(version: &str, flags: &str) -> String {
+        let container =
+            format!("name: kube-scheduler, image: 'r/kube-scheduler:{version}', command: [{flags}]");
+        format!("spec: {{containers: [{{{container}}}]}}")
+    }
+
+    #[test]
+    fn record_follows_a_manifest_whose_version_alone_was_lowered() {
+        let (made, copy) = (scheduler("v1.32.3", "--new"), scheduler("v1.32.3", "--new, --edit"));
+        let record =
+            |now: &str| lowered_like("/etc/kubernetes/manifests/kube-scheduler.yaml", &made, &copy, now);
+        assert_eq!(record(&scheduler("v1.31.4", "--new, --edit")), Some(scheduler("v1.31.4", "--new")));
+        for other in [copy.clone(), scheduler("v1.31.4", "--edit"), scheduler("v1.33.4", "--new, --edit")] {
+            assert_eq!(record(&other), None, "{other}");
+        }
+    }
 }
