@@ -32,6 +32,19 @@ app_start() {
 
 app_has_budget() { [ "$(kubectl_ get poddisruptionbudget app -o 'jsonpath={.status.disruptionsAllowed}')" = 1 ]; }
 
+# kubelet_restart NODE: for a node with a pod of the app. A new kubelet reports this pod as unready
+# until it has probed it, and a plan that is made just then is refused because of the budget.
+kubelet_restart() {
+  on "$1" systemctl restart kubelet
+  within 60 "three probes of the app on $1" app_is_probed "$1"
+  within 60 "two healthy pods in the app's disruption budget" app_has_budget
+}
+
+app_is_probed() { # NODE
+  kubectl_ get --raw "/api/v1/nodes/$(named "$1")/proxy/metrics/probes" |
+    awk '/^prober_probe_total.*pod="app-.*"Readiness".*"successful"/ && $NF >= 3 { found = 1 } END { exit !found }'
+}
+
 # client_start: starts the client in its own container. It counts only after everything has answered
 # once. It reaches the addresses of Services through the last node.
 client_start() {

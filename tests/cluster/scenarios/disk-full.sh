@@ -4,15 +4,13 @@ ASKS_FIRST=yes
 
 # Moves /etc/kubernetes to a separate file system, which is just large enough for Liftlock to accept
 # the plan.
-before() {
-  on cp1 bash -euc '
-    systemctl stop kubelet
+before_kubeadm() {
+  [ "$1" != cp1 ] || on cp1 bash -euc '
     mkdir /mnt/kubernetes
     mount -t tmpfs -o size=2g,mode=0755 kubernetes /mnt/kubernetes
     cp -a /etc/kubernetes/. /mnt/kubernetes/
     mount --bind /mnt/kubernetes /etc/kubernetes
-    umount /mnt/kubernetes
-    systemctl start kubelet'
+    umount /mnt/kubernetes'
 }
 
 # kubeadm prepares the manifests and backs up etcd in /etc/kubernetes/tmp, so the full disk makes it

@@ -38,7 +38,7 @@ providers:
      args: [get], env: [{name: USER_NAME, value: nodes}]}
 YAML
   on w1 tee /etc/default/kubelet <<< 'KUBELET_EXTRA_ARGS=--image-credential-provider-config=/opt/providers.yaml --image-credential-provider-bin-dir=/opt/providers'
-  on w1 systemctl restart kubelet
+  kubelet_restart w1
   within 60 "the agents" agents_connected
 }
 

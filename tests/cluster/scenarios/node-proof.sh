@@ -31,7 +31,7 @@ NODE
   swap_is_refused
   # A node without packages lacks this folder.
   on w2 rm -r /etc/kubernetes/manifests
-  on w2 systemctl restart kubelet
+  kubelet_restart w2
 }
 
 # stopped PATTERN: w1 has failed its proof for this reason and has no pods, and w2 is untouched
