@@ -16,7 +16,7 @@ pub mod terminal;
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
@@ -584,6 +584,14 @@ fn assignments(line: &str) -> impl Iterator<Item = (&str, &str)> {
 
 /// Finds a free port for the coordinator. The coordinator keeps this port after a restart, so that
 /// the agents can connect again.
+///
+/// The port is left in `TIME_WAIT`. For a minute, the kernel then gives it only to a server that asks
+/// for it, and not to another test.
 pub fn free_port() -> Result<u16> {
-    Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port())
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    let address = listener.local_addr()?;
+    let _client = TcpStream::connect(address)?;
+    // The side that closes first has to wait.
+    drop(listener.accept()?);
+    Ok(address.port())
 }

@@ -1,7 +1,6 @@
 //! Tests the installation of the coordinator, its agents and the kubectl plug-in.
 
 use std::fs;
-use std::net::TcpListener;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_fleet::binaries::Binaries;
@@ -32,7 +31,7 @@ async fn liftlock_init_sets_up_a_running_coordinator_and_is_safe_to_repeat() {
     let (programs, calls) = fake_systemctl(own);
     let path = format!("{programs}:/usr/bin:/bin");
     let config = own.join("coordinator.toml");
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = liftlock_fleet::free_port().unwrap();
     let before = format!("listen = \"127.0.0.1:{port}\"\nstate-dir = \"{own}/state\"\n");
     fs::write(&config, &before).unwrap();
     let binaries = Binaries::find().unwrap();
