@@ -22,6 +22,8 @@ const COPIES_KUBELETS_FROM: u16 = 27;
 pub(crate) enum Writer {
     /// kubeadm. It can outlive the agent, and wait for minutes in which an operator may repair a file.
     Kubeadm,
+    /// kubeadm's renewal of certificates. It takes only a moment, so its record ends with any error.
+    Renewal,
     /// The agent, which gives the file this content in one move.
     Agent(Option<String>),
     /// The agent, which gives the file the content that it would have without the plan.
@@ -86,7 +88,7 @@ impl File {
 
     /// Whether the file has a writer that cannot be running when a step starts.
     pub(super) fn is_left(&self, boot: &str) -> bool {
-        self.is_torn(boot) || self.writer.as_ref().is_some_and(|writer| *writer != Writer::Kubeadm)
+        self.is_torn(boot) || !matches!(self.writer, None | Some(Writer::Kubeadm | Writer::Renewal))
     }
 
     /// Whether kubeadm keeps a copy when it replaces this file.
@@ -150,7 +152,7 @@ impl File {
             {
                 false
             }
-            Some(Writer::Kubeadm) => match self.seen.as_deref().zip(now.as_deref()) {
+            Some(Writer::Kubeadm | Writer::Renewal) => match self.seen.as_deref().zip(now.as_deref()) {
                 Some((before, now)) => {
                     renewal::cannot_explain(&cx.host, &backup.folder, &self.path, before, now).await?
                 }

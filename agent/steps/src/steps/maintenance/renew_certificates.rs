@@ -105,7 +105,7 @@ async fn renew(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
         }
         ended
     };
-    written_files::during(cx, backup, Writer::Kubeadm, |path| rewritten.iter().any(|one| one == path), run)
+    written_files::during(cx, backup, Writer::Renewal, |path| rewritten.iter().any(|one| one == path), run)
         .await?;
     let (mut is_any_new, mut skipped) = (false, Vec::new());
     for (path, missing_key) in leaf_files(&cx.host).await? {
