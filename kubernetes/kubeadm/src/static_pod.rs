@@ -3,6 +3,7 @@
 use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_agent_host::{Files, HostError, HostResult, Layout};
 use liftlock_proto::argv::RESTORE_MANIFESTS_DIR;
+use liftlock_proto::image;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -157,6 +158,13 @@ impl StaticPod {
 /// The path of a static pod's manifest on a real node.
 pub fn path(name: &str) -> String {
     format!("/etc/kubernetes/manifests/{name}.yaml")
+}
+
+/// The `manifest` of the pod `name` with another tag of its image. Everything else stays, also comments.
+/// Fails if the manifest is not that pod's.
+pub fn with_tag(name: &str, manifest: &[u8], tag: &str) -> HostResult<String> {
+    let image = StaticPod::parse(name, manifest)?.image;
+    Ok(String::from_utf8_lossy(manifest).replace(&image, &image::with_tag(&image, tag)))
 }
 
 #[cfg(test)]

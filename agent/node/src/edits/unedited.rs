@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 
 use liftlock_agent_engine::context::Context;
 use liftlock_agent_host::{Host, HostResult};
-use liftlock_proto::image::{tag, with_tag};
+use liftlock_proto::image::tag;
 use liftlock_proto::version::KubernetesVersion;
 
 use super::diff::{self, Difference};
 use super::{FIRST_WITH_PATCHES, component};
 use crate::backup::name::BackupName;
 use crate::backup::{Folder, WRITTEN_PREFIX};
-use crate::static_pod::StaticPod;
+use crate::static_pod::{StaticPod, with_tag};
 
 /// The components that `kubeadm upgrade diff` shows.
 const COMPONENTS: [&str; 3] = ["kube-apiserver", "kube-controller-manager", "kube-scheduler"];
@@ -91,10 +91,7 @@ async fn newest_record(host: &Host, present: &Manifests) -> HostResult<Manifests
 /// starts like this, and the earlier kubeadm would take the newer one's defaults for edits.
 fn lowered_like(path: &str, made: &str, copy: &str, now: &str) -> Option<String> {
     let version = version_of(path, now).filter(|version| Some(*version) < version_of(path, copy))?;
-    let lowered = |manifest: &str| {
-        let image = StaticPod::parse(component(path), manifest.as_bytes()).ok()?.image;
-        Some(manifest.replace(&image, &with_tag(&image, &version.to_string())))
-    };
+    let lowered = |manifest: &str| with_tag(component(path), manifest.as_bytes(), &version.to_string()).ok();
     lowered(made).filter(|_| lowered(copy).as_deref() == Some(now))
 }
 

@@ -2,9 +2,8 @@
 
 use liftlock_agent_host::HostResult;
 use liftlock_proto::etcd_release::EtcdRelease;
-use liftlock_proto::image::with_tag;
 
-use crate::static_pod::StaticPod;
+use crate::static_pod::with_tag;
 
 /// What kubeadm writes for etcd 3.6, and what it wrote for 3.5. If an operator has added a flag that
 /// 3.5 lacks, the rehearsal names it.
@@ -21,8 +20,7 @@ const PROBE_PORT: &str =
 /// The manifest for `release`. Everything else in `present` stays, also comments. Fails if `present`
 /// is not a manifest of etcd.
 pub fn manifest(present: &[u8], release: EtcdRelease) -> HostResult<String> {
-    let image = StaticPod::parse("etcd", present)?.image;
-    let mut text = String::from_utf8_lossy(present).replace(&image, &with_tag(&image, &release.image_tag()));
+    let mut text = with_tag("etcd", present, &release.image_tag())?;
     if release.minor == 5 {
         text = BACK_TO_3_5.iter().fold(text, |text, (new, old)| text.replace(new, old));
         if text.contains(PROBE_PORT) && !text.contains(&format!("{PROBE_PORT}    - ")) {
@@ -35,6 +33,7 @@ pub fn manifest(present: &[u8], release: EtcdRelease) -> HostResult<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::static_pod::StaticPod;
 
     const REAL: &str = include_str!("../../../../tests/fixtures/v1.36/files/manifest-etcd/stdout");
 

@@ -7,8 +7,8 @@ use async_trait::async_trait;
 use liftlock_agent_engine::context::Context;
 use liftlock_agent_engine::step::{Observed, PreState, StepFailure, StepPolicy, StepRunner};
 use liftlock_agent_node::backup::Backup;
+use liftlock_agent_node::static_pod::with_tag;
 use liftlock_proto::argv;
-use liftlock_proto::image::with_tag;
 use liftlock_proto::version::KubernetesVersion;
 
 use crate::components::controllers::LEADERS;
@@ -36,8 +36,8 @@ impl KubeadmDowngrade {
 /// controller manager or scheduler.
 fn lowered(path: &str, manifest: &[u8], version: KubernetesVersion) -> Option<String> {
     let component = LEADERS.into_iter().find(|component| path_of(component) == path)?;
-    let image = Manifest::parse(component, manifest).filter(|found| found.version() > Some(version))?.image;
-    Some(String::from_utf8_lossy(manifest).replace(&image, &with_tag(&image, &version.to_string())))
+    Manifest::parse(component, manifest).filter(|found| found.version() > Some(version))?;
+    with_tag(component, manifest, &version.to_string()).ok()
 }
 
 /// The undo has taken all kubelets back, but someone may have upgraded or joined a worker since.
