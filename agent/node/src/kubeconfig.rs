@@ -1,8 +1,13 @@
-//! Finds the certificates in a kubeconfig. The kubeconfig is expected to come from kubeadm.
+//! Reads a kubeconfig's certificates and settings. The kubeconfig is expected to come from kubeadm.
+
+use std::collections::BTreeSet;
 
 use camino::Utf8PathBuf;
 use k8s_openapi::ByteString;
 use serde::Deserialize;
+use serde_json::Value;
+
+use crate::yaml;
 
 /// Where a kubeconfig's client certificate is stored. The certificate is in PEM format.
 #[derive(Debug, PartialEq, Eq)]
@@ -61,6 +66,34 @@ pub fn authority(kubeconfig: &[u8]) -> Option<Vec<u8>> {
     Some(clusters.into_iter().next()?.cluster.certificate_authority_data?.0)
 }
 
+/// The names of the settings in which two kubeconfigs differ, such as `server`. kubeadm writes a file in
+/// its own layout, so order, empty values and `kind` do not count. `None` if one is no kubeconfig.
+pub fn changed_settings(before: &str, now: &str) -> Option<BTreeSet<String>> {
+    let [before, now] = [before, now].map(|text| {
+        let kubeconfig = yaml::read::<Value>(text).ok().filter(|it| it["clusters"].is_array())?;
+        Some(settings(&[], &kubeconfig))
+    });
+    let (before, now) = (before?, now?);
+    let names = before.symmetric_difference(&now).filter_map(|(path, _)| path.last());
+    Some(names.filter(|name| !matches!(name.as_str(), "kind" | "apiVersion")).cloned().collect())
+}
+
+/// Each value below `path`, with its own path. An entry of a list goes by its name if it has one.
+fn settings(path: &[String], value: &Value) -> BTreeSet<(Vec<String>, String)> {
+    let below = |name: String, value| settings(&[path, &[name]].concat(), value);
+    match value {
+        Value::Object(fields) => fields.iter().flat_map(|(name, value)| below(name.clone(), value)).collect(),
+        Value::Array(entries) => {
+            let name = |(index, entry): (usize, &Value)| {
+                entry.get("name").map_or(index.to_string(), Value::to_string)
+            };
+            entries.iter().enumerate().flat_map(|entry| below(name(entry), entry.1)).collect()
+        }
+        _ if value.is_null() || *value == false || *value == "" => BTreeSet::new(),
+        _ => BTreeSet::from([(path.to_vec(), value.to_string())]),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -74,5 +107,19 @@ mod tests {
         assert_eq!(file, Some(ClientCertificate::File("pki/current.pem".into())));
         assert_eq!(of("{token: x}"), None);
         assert_eq!(client_certificate(b"admin of cp1"), None);
+    }
+
+    /// kubeadm v1.33.4 has changed the layout of a file in these ways.
+    #[test]
+    fn layout_is_no_setting() {
+        let by_hand = "clusters:\n- {name: b, cluster: {server: b, proxy-url: '', insecure-skip-tls-verify: false}}\n\
+                       - {name: a, cluster: {server: a}}  # mine\n";
+        let rewritten = "clusters:\n- {cluster: {server: a}, name: a}\n- {cluster: {server: b}, name: b}\n\
+                         kind: Config\npreferences: {}\n";
+        let changed = |now: &str| changed_settings(by_hand, now).map(Vec::from_iter);
+        assert_eq!(changed(rewritten).unwrap(), [""; 0]);
+        assert_eq!(changed(&rewritten.replace("server: a", "server: b")).unwrap(), ["server"]);
+        assert_eq!(changed(&format!("{rewritten}current-context: a\n")).unwrap(), ["current-context"]);
+        assert_eq!(changed("half a fi"), None);
     }
 }

@@ -26,18 +26,41 @@ pub fn yaml(base: &str, edited: &str, other: &str) -> String {
 
 /// Merges the flags in kubeadm-flags.env.
 pub fn kubelet_flags(base: &str, edited: &str, other: &str) -> String {
-    const START: &str = "KUBELET_KUBEADM_ARGS=\"";
-    let parts = [base, edited, other].map(|text| {
-        let (before, rest) = text.rsplit_once(START)?;
-        let (flags, after) = rest.split_once('"')?;
-        Some((before, flags.split_whitespace().collect::<Value>(), after))
-    });
-    let [Some((_, base, _)), Some((before, flags, after)), Some((_, other, _))] = parts else {
+    let [Some(base), Some(file), Some(other)] = [base, edited, other].map(FlagsFile::parse) else {
         return edited.to_owned();
     };
-    let merged = values(&base, &flags, &other);
-    let flags: Vec<&str> = merged.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-    format!("{before}{START}{}\"{after}", flags.join(" "))
+    file.with(&values(&base.flags, &file.flags, &other.flags))
+}
+
+/// kubeadm-flags.env as it is `now`, without the flags that are new or have another value since `before`.
+/// `None` if it has no such flag.
+pub fn without_new_kubelet_flags(before: &str, now: &str) -> Option<String> {
+    let (before, file) = (items(Some(&FlagsFile::parse(before)?.flags)), FlagsFile::parse(now)?);
+    let (old, new): (Vec<_>, Vec<_>) =
+        items(Some(&file.flags)).into_iter().partition(|flag| before.contains(flag));
+    (!new.is_empty()).then(|| file.with(&old.into()))
+}
+
+/// kubeadm-flags.env: the words of its variable, and the text around them.
+struct FlagsFile<'a> {
+    before: &'a str,
+    flags: Value,
+    after: &'a str,
+}
+
+impl<'a> FlagsFile<'a> {
+    const START: &'static str = "KUBELET_KUBEADM_ARGS=\"";
+
+    fn parse(text: &'a str) -> Option<Self> {
+        let (before, rest) = text.rsplit_once(Self::START)?;
+        let (flags, after) = rest.split_once('"')?;
+        Some(Self { before, flags: flags.split_whitespace().collect(), after })
+    }
+
+    fn with(&self, flags: &Value) -> String {
+        let flags: Vec<&str> = flags.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+        format!("{}{}{}\"{}", self.before, Self::START, flags.join(" "), self.after)
+    }
 }
 
 /// Merges JSON values. Items of lists are matched by their names.

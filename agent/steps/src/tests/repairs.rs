@@ -371,23 +371,80 @@ fn edit_of_a_config_map_stays_if_it_is_made_while_the_agent_is_dead() {
     assert_contains_all(&proxy_configuration(&leased), &["oomScoreAdj: -998", ":v1.31.2"]);
 }
 
+const SUPER_ADMIN: &str = "/etc/kubernetes/super-admin.conf";
+
+fn kubeconfig(cluster: &str, key: &str) -> String {
+    format!(
+        "clusters: [{{cluster: {{{cluster}}}}}]\nusers: [{{name: admin, user: {{client-key-data: {key}}}}}]\n"
+    )
+}
+
 #[test]
-fn rollback_keeps_a_kubeconfig_that_got_another_server_while_kubeadm_ran() {
-    const PATH: &str = "/etc/kubernetes/super-admin.conf";
-    let kubeconfig = |server: &str, key: &str| {
-        format!(
-            "clusters: [{{cluster: {{server: {server}}}}}]\nusers: [{{name: admin, user: {{client-key-data: {key}}}}}]\n"
-        )
-    };
-    let old = kubeconfig("cp1", "old");
-    for (written, wanted) in
-        [(kubeconfig("balancer", "old"), None), (kubeconfig("cp1", "renewed"), Some(&old))]
-    {
+fn rollback_keeps_a_kubeconfig_that_was_edited_while_kubeadm_ran() {
+    const KUBELETS: &str = "/etc/kubernetes/kubelet.conf";
+    let old = kubeconfig("server: cp1", "old");
+    for (path, written, is_edit) in [
+        (SUPER_ADMIN, kubeconfig("server: cp1", "renewed"), false),
+        (SUPER_ADMIN, kubeconfig("server: balancer", "old"), true),
+        (SUPER_ADMIN, kubeconfig("server: cp1, proxy-url: proxy", "renewed"), true),
+        (KUBELETS, kubeconfig("server: local", "old"), false),
+        (KUBELETS, kubeconfig("server: local, proxy-url: proxy", "old"), true),
+        (KUBELETS, kubeconfig("server: cp1", "repaired"), true),
+    ] {
         let mut leased = first();
-        put(&leased, PATH, &old);
-        run_kubeadm_beside(&mut leased, async |leased| put(leased, PATH, &written));
+        put(&leased, path, &old);
+        run_kubeadm_beside(&mut leased, async |leased| put(leased, path, &written));
         roll_back(&leased);
-        assert_eq!(&leased.read(PATH).unwrap(), wanted.unwrap_or(&written));
+        assert_eq!(&leased.read(path).unwrap(), if is_edit { &written } else { &old }, "{path}");
+    }
+}
+
+#[test]
+fn rollback_keeps_a_flag_of_the_kubelet_that_was_set_while_kubeadm_ran() {
+    const FLAGS: &str = "/var/lib/kubelet/kubeadm-flags.env";
+    let file = |flags: &str| format!("KUBELET_KUBEADM_ARGS=\"{flags}\"\n");
+    for (written, wanted) in [
+        ("--v=2", "--obsolete=1 --v=2"),
+        ("--v=2 --node-ip=::1", "--obsolete=1 --v=2 --node-ip=::1"),
+        ("--v=4", "--obsolete=1 --v=4"),
+    ] {
+        let mut leased = first();
+        put(&leased, FLAGS, &file("--obsolete=1 --v=2"));
+        run_kubeadm_beside(&mut leased, async |leased| put(leased, FLAGS, &file(written)));
+        roll_back(&leased);
+        assert_eq!(leased.read(FLAGS).unwrap(), file(wanted));
+    }
+}
+
+#[test]
+fn rollback_keeps_a_kubeconfig_that_was_written_after_a_kill_in_a_renewal() {
+    let edited = kubeconfig("server: cp1, proxy-url: proxy", "old");
+    for old in [Some(kubeconfig("server: cp1", "old")), None] {
+        let mut start = first();
+        start.meddle(Machine::add_ca_keys);
+        if let Some(old) = &old {
+            put(&start, SUPER_ADMIN, old);
+        }
+        assert_eq!(start.read(SUPER_ADMIN), old);
+        start.steps.truncate(start.position("install-kubeadm"));
+        start.steps.push(Step::RenewCertificates { allow_api_outage: true });
+        start.carry_until("renew-certificates");
+        let (step, certificate) = (start.step("renew-certificates"), start.read(CERTIFICATE));
+        let mut renewed = 0;
+        for nth in 1.. {
+            let mut leased = start.fork();
+            leased.twin.inject("cp1", nth, Fault::AgentDies);
+            if leased.carry(&step) == End::Done && leased.twin.struck().is_none() {
+                break;
+            }
+            leased.restart(Meanwhile::Ended);
+            renewed += usize::from(leased.read(CERTIFICATE) != certificate);
+            put(&leased, SUPER_ADMIN, &edited);
+            roll_back(&leased);
+            let found = [SUPER_ADMIN, CERTIFICATE].map(|path| leased.read(path));
+            assert_eq!(found, [Some(edited.clone()), certificate.clone()], "{:?}", leased.twin.struck());
+        }
+        assert!(renewed > 0);
     }
 }
 

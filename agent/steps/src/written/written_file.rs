@@ -6,7 +6,7 @@ use liftlock_agent_engine::step::StepFailure;
 use liftlock_agent_host::HostResult;
 use liftlock_agent_node::backup::Backup;
 use liftlock_agent_node::edits::{KUBELET_CONFIGURATION, REWRITTEN, merge};
-use liftlock_agent_node::{renewal, yaml};
+use liftlock_agent_node::{kubeconfig, renewal, yaml};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -133,6 +133,7 @@ impl File {
             return Ok(false);
         }
         let copies = self.kubeadms_copies(cx, backup).await?;
+        let change = self.seen.as_deref().zip(now.as_deref());
         let is_edit = match &self.writer {
             None | Some(Writer::Failed) => true,
             Some(Writer::Kubeadm) if copies != self.copies => false,
@@ -150,13 +151,21 @@ impl File {
             Some(Writer::Kubeadm)
                 if self.path.ends_with("kubelet.conf") && backup.index.role.is_control_plane() =>
             {
-                false
+                change
+                    .and_then(|(before, now)| kubeconfig::changed_settings(before, now))
+                    .is_some_and(|changed| changed.is_empty() || changed.iter().any(|name| name != "server"))
             }
-            Some(Writer::Kubeadm | Writer::Renewal) => match self.seen.as_deref().zip(now.as_deref()) {
+            // kubeadm only removes flags, and an edit must not bring such a removal along.
+            Some(Writer::Kubeadm) if self.path.extension() == Some("env") => {
+                let kubeadms = change.and_then(|(before, now)| merge::without_new_kubelet_flags(before, now));
+                kubeadms.map(|content| self.seen = Some(content)).is_some()
+            }
+            Some(writer @ (Writer::Kubeadm | Writer::Renewal)) => match change {
                 Some((before, now)) => {
                     renewal::cannot_explain(&cx.host, &backup.folder, &self.path, before, now).await?
                 }
-                None => false,
+                // An upgrade may create a file, but a renewal never does.
+                None => *writer == Writer::Renewal && now.is_some(),
             },
             // The edit may be one of the new content, and must not bring the agent's change along.
             Some(Writer::Agent(content)) => {
