@@ -342,6 +342,10 @@ mod tests {
 
     use super::*;
 
+    /// Held by each test that fills the table. Together they would open more than the 1,024 files that
+    /// an ordinary user's process may have.
+    static FULL_TABLE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
     async fn listener() -> (TcpListener, SocketAddr) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -367,6 +371,7 @@ mod tests {
     /// in a gRPC call.
     #[tokio::test]
     async fn oldest_unauthenticated_connection_is_closed_when_there_are_too_many() {
+        let _alone = FULL_TABLE.lock().await;
         let (listener, address) = listener().await;
         let connections = Connections::default();
         let mut guests = Vec::new();
@@ -382,6 +387,7 @@ mod tests {
 
     #[tokio::test]
     async fn new_connection_waits_while_the_others_authenticate() {
+        let _alone = FULL_TABLE.lock().await;
         let ((listener, address), connections, mut guests) =
             (listener().await, Connections::default(), Vec::new());
         for _ in 0..MAX_UNAUTHENTICATED_CONNECTIONS {
@@ -399,6 +405,7 @@ mod tests {
     // Invariant: ACCESS-7
     #[tokio::test]
     async fn connection_flood_from_one_machine_does_not_disconnect_other_machines() {
+        let _alone = FULL_TABLE.lock().await;
         let (listener, address) = listener().await;
         let connections = Connections::default();
         let socket = TcpSocket::new_v4().unwrap();
