@@ -52,7 +52,7 @@ install_tools() {
     install_cargo_deny
 }
 
-install_cargo_deny() { command -v cargo-deny >/dev/null || cargo install --quiet --debug --locked cargo-deny@0.20.2; }
+install_cargo_deny() { command -v cargo-deny >/dev/null || cargo install --quiet --debug --locked cargo-deny@0.22.3; }
 
 # linter PROGRAM ARGUMENT...: runs a program from conda-forge
 linter() {

@@ -11,7 +11,7 @@ jobs:
     timeout-minutes: 90
     # The cluster tests need Debian 12, and start their own Docker engine.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --volume /var/lib/docker
     steps:
       - uses: actions/checkout@v4

@@ -49,9 +49,7 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return print_usage(&error),
     };
-    // Ignore the error: it can only mean that a TLS provider is already installed. That provider
-    // must be `ring`, because no other provider is compiled in.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    liftlock_proto::crypto::install();
     log(log_format);
     let result = match verb {
         Verb::Run { network_socket, node } => with_runtime(run(network_socket.map(Relay), node)),

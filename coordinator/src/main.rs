@@ -14,9 +14,7 @@ use tracing_subscriber::prelude::*;
 
 fn main() -> ExitCode {
     let Cli { globals, verb } = cli::hints::parse();
-    // Ignore the error. It only means that a TLS provider is already installed, and ring is the
-    // only provider that is compiled in.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    liftlock_proto::crypto::install();
     match verb {
         Some(Verb::Daemon(verb)) if verb.serves() => serve(daemon::run(globals, verb)),
         Some(Verb::Daemon(verb)) => operate(daemon::run(globals, verb)),

@@ -16,6 +16,7 @@ pub mod checksums;
 mod codec;
 pub mod control_planes;
 pub mod convert;
+pub mod crypto;
 pub mod etcd_release;
 mod flat_policy;
 pub mod frozen;

@@ -20,7 +20,7 @@ pub fn hash_machine_id(machine_id: &str) -> Option<String> {
     let is_id = id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
     is_id.then(|| {
         let digest = Sha256::new().chain_update(HASH_PREFIX).chain_update(id.to_ascii_lowercase()).finalize();
-        format!("{digest:x}")
+        hex::encode(digest)
     })
 }
 

@@ -340,7 +340,7 @@ impl Etcd for RealEtcd {
             None => ("cannot cancel etcd's downgrade", DowngradeAction::Cancel),
         };
         let etcd = self.local(what).await?;
-        let version = to.map(|to| format!("{}.{}", to.major, to.minor)).unwrap_or_default();
+        let version = to.map_or_default(|to| format!("{}.{}", to.major, to.minor));
         let mut client = MaintenanceClient::new(etcd.channel.clone());
         etcd.within(REQUEST_TIMEOUT, client.downgrade(DowngradeRequest { action: action.into(), version }))
             .await

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use liftlock_agent_host::{HostError, HostResult, Tls};
+use liftlock_proto::crypto;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::ring::default_provider;
 use rustls::sign::CertifiedKey;
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, SignatureScheme};
+use rustls::{CertificateError, DigitallySignedStruct, SignatureScheme};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::TlsConnector;
@@ -38,15 +38,14 @@ impl Tls for RealTls {
     fn is_pair(&self, certificate: &[u8], key: &[u8]) -> bool {
         let parsed =
             CertificateDer::from_pem_slice(certificate).ok().zip(PrivateKeyDer::from_pem_slice(key).ok());
-        parsed.is_some_and(|(own, key)| CertifiedKey::from_der(vec![own], key, &default_provider()).is_ok())
+        parsed.is_some_and(|(own, key)| CertifiedKey::from_der(vec![own], key, &crypto::provider()).is_ok())
     }
 }
 
 async fn certificate_of(url: &str) -> io::Result<CertificateDer<'static>> {
     let socket = open_socket(url.parse().map_err(io::Error::other)?).await?.into_inner();
     let seen = Arc::new(Seen::default());
-    let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
-        .with_safe_default_protocol_versions()
+    let config = crypto::client()
         .map_err(io::Error::other)?
         .dangerous()
         .with_custom_certificate_verifier(seen.clone())
@@ -91,6 +90,6 @@ impl ServerCertVerifier for Seen {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        default_provider().signature_verification_algorithms.supported_schemes()
+        crypto::provider().signature_verification_algorithms.supported_schemes()
     }
 }

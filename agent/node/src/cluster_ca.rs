@@ -48,7 +48,7 @@ fn hashes(pem: &[u8]) -> Result<Vec<String>, String> {
     for certificate in Pem::iter_from_buffer(pem) {
         let certificate = certificate.map_err(|error| error.to_string())?;
         let parsed = certificate.parse_x509().map_err(|error| error.to_string())?;
-        hashes.push(format!("sha256:{:x}", Sha256::digest(parsed.public_key().raw)));
+        hashes.push(format!("sha256:{}", hex::encode(Sha256::digest(parsed.public_key().raw))));
     }
     if hashes.is_empty() { Err("the file contains no certificate".to_owned()) } else { Ok(hashes) }
 }

@@ -42,7 +42,7 @@ impl TryFrom<BTreeMap<String, RawHook>> for HookCommands {
     fn try_from(raw: BTreeMap<String, RawHook>) -> Result<Self, String> {
         for (name, RawHook { command }) in &raw {
             check_name(name).map_err(|why| why.to_string())?;
-            let program = command.first().map(String::as_str).unwrap_or_default();
+            let program = command.first().map_or_default(String::as_str);
             clean(program)
                 .map_err(|why| format!("`command` under [hooks.{name}] is invalid. Cause: {why}"))?;
             // A hook is started through `env`. If the program's path contained `=`, `env` would
@@ -83,7 +83,7 @@ impl Hooks {
 
     /// Returns the reason why a hook's command cannot run now. `None` if no problem was found.
     pub async fn refusal(&self, argv: &Argv, host: &Host) -> HostResult<Option<String>> {
-        let program = Utf8Path::new(argv.first().map(String::as_str).unwrap_or_default());
+        let program = Utf8Path::new(argv.first().map_or_default(String::as_str));
         if !host.files.exists(program).await? {
             return Ok(Some(format!("the hook's program {program} is missing. Hint: Install the program")));
         }

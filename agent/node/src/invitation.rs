@@ -99,10 +99,10 @@ impl From<Invitation> for v1::Invitation {
         let key = invitation.certificate_key.as_ref();
         Self {
             token: invitation.token.whole().expose_secret().to_owned(),
-            certificate_key: key.map(|key| key.expose_secret().to_owned()).unwrap_or_default(),
+            certificate_key: key.map_or_default(|key| key.expose_secret().to_owned()),
             api_server: invitation.api_server,
             ca_cert_hashes: invitation.ca_cert_hashes,
-            certificates_dir: invitation.certificates_dir.map(Utf8PathBuf::into_string).unwrap_or_default(),
+            certificates_dir: invitation.certificates_dir.map_or_default(Utf8PathBuf::into_string),
             encrypted: Vec::new(),
         }
     }

@@ -20,7 +20,7 @@ pub(crate) fn between(now: &Value, future: &Value, baseline: Option<&Value>) -> 
     let (now, future, baseline) = (settings(now), settings(future), baseline.map(settings));
     let names: BTreeSet<&String> = now.keys().chain(future.keys()).collect();
     let change = |name: &String| {
-        let shown = |value: Option<&Value>| value.map(|value| display(name, value)).unwrap_or_default();
+        let shown = |value: Option<&Value>| value.map_or_default(|value| display(name, value));
         let returns = baseline.as_ref().is_some_and(|baseline| baseline.get(name) == future.get(name));
         SettingChange {
             setting: name.clone(),

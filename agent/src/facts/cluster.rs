@@ -50,7 +50,7 @@ fn member(member: &EtcdMember) -> EtcdMemberFacts {
     let status = member.status.as_ref().ok();
     EtcdMemberFacts {
         name: if member.name.is_empty() { format!("{:x}", member.id) } else { member.name.clone() },
-        version: status.map(|status| status.version.clone()).unwrap_or_default(),
+        version: status.map_or_default(|status| status.version.clone()),
         db_bytes: status.map_or(0, |status| status.db_size),
         learner: member.learner,
     }

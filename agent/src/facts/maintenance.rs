@@ -15,7 +15,7 @@ pub(super) async fn maintenance(host: &Host, is_control_plane: bool) -> Maintena
     }
     let needs_reboot = host.system_packages.needs_reboot().await;
     MaintenanceFacts {
-        reboot_unread: needs_reboot.as_ref().err().map(ToString::to_string).unwrap_or_default(),
+        reboot_unread: needs_reboot.as_ref().err().map_or_default(ToString::to_string),
         needs_reboot: needs_reboot.unwrap_or_default(),
         certificates_expire_at_s: ends.into_iter().min(),
         swap_at_boot: next_boot::swap(host).await,

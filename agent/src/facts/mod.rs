@@ -47,7 +47,7 @@ impl Errors {
     /// If `result` is `Ok`, returns its value and an empty string. Otherwise records the error, and
     /// returns the default value and the error message.
     fn note_with_message<T: Default, E: Display>(&mut self, result: Result<T, E>) -> (T, String) {
-        let unread = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
+        let unread = result.as_ref().err().map_or_default(ToString::to_string);
         (self.note(result), unread)
     }
 }
@@ -258,9 +258,7 @@ fn api_server_version(running: &[RunningContainer]) -> String {
         running.iter().filter(|one| one.name == "kube-apiserver" && one.namespace == "kube-system");
     let newest = api_server.max_by_key(|one| one.created_at_ns);
     let mut tags = newest.into_iter().flat_map(|one| &one.images).filter_map(|image| tag(image));
-    tags.find_map(|tag| tag.parse::<KubernetesVersion>().ok())
-        .map(|version| version.to_string())
-        .unwrap_or_default()
+    tags.find_map(|tag| tag.parse::<KubernetesVersion>().ok()).map_or_default(|version| version.to_string())
 }
 
 /// The older version of the controller manager and the scheduler. Their manifests tell it even while
@@ -271,7 +269,7 @@ async fn controllers_version(host: &Host) -> String {
         let pod = static_pod::StaticPod::read(host.files.as_ref(), &host.layout, name).await.ok().flatten();
         versions.extend(pod.and_then(|pod| tag(&pod.image)?.parse::<KubernetesVersion>().ok()));
     }
-    versions.iter().min().map(ToString::to_string).unwrap_or_default()
+    versions.iter().min().map_or_default(ToString::to_string)
 }
 
 /// The resident memory of this process in bytes, or 0 if it is unknown.

@@ -148,7 +148,7 @@ pub(crate) async fn lease(
         let is_done = last.is_done && last.share.rollback_steps.as_ref() != Some(&lease.steps);
         (Some(last.share), is_done)
     };
-    let package_digests = share.map(|share| share.package_digests).unwrap_or_default();
+    let package_digests = share.map_or_default(|share| share.package_digests);
     Ok(Admitted { package_digests, cluster_ca: pinned(place, lease)?, is_done })
 }
 

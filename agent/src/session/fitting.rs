@@ -86,7 +86,7 @@ mod tests {
             let sent = |takes_changes| {
                 Receiver::of(&v1::Welcome { takes_changes, ..Default::default() }).fit(message.clone())
             };
-            assert!(sent(true) == message);
+            assert_eq!(sent(true), message);
             assert!(sent(false).encoded_len() < 1000);
         }
     }

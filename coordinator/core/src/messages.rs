@@ -181,7 +181,7 @@ fn stop(ahead: &Stop) -> v1::Stop {
 
 /// Describes the machines that join or leave the cluster. Returns an empty text if there are none.
 fn describe_membership(membership: Option<Membership>) -> String {
-    membership.map(|membership| membership.to_string()).unwrap_or_default()
+    membership.map_or_default(|membership| membership.to_string())
 }
 
 fn node(plan: &Plan, planned: &PlannedNode, state: &NodeState, live: Live) -> v1::RolloutNode {
@@ -221,7 +221,7 @@ fn node(plan: &Plan, planned: &PlannedNode, state: &NodeState, live: Live) -> v1
         role: planned.role.into(),
         phase: phase.into(),
         fencing_token: last.lease.map_or(0, |lease| lease.token.0),
-        step: step.map(|step| step.name().to_owned()).unwrap_or_default(),
+        step: step.map_or_default(|step| step.name().to_owned()),
         step_number: last.step.filter(|_| step.is_some()).map_or(0, |index| index + 1),
         steps_total: u32::try_from(steps.len()).unwrap_or(u32::MAX),
         failure: state.failure().unwrap_or_default().to_owned(),
@@ -398,8 +398,8 @@ pub fn history_event(sequence: u64, record: HistoryRecord) -> v1::HistoryEvent {
         sequence,
         at_ms,
         kind: kind.name().to_owned(),
-        plan_id: plan.map(String::from).unwrap_or_default(),
-        node: node.map(String::from).unwrap_or_default(),
+        plan_id: plan.map_or_default(String::from),
+        node: node.map_or_default(String::from),
         fencing_token: token.map_or(0, |FencingToken(number)| number),
         operator: operator.unwrap_or_default(),
         text,

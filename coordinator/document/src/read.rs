@@ -22,7 +22,7 @@ const TAIL: usize = 1200;
 
 /// An error in the text of a document. Lines and columns are counted from 1.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{}{what}", .place.map(|(line, column)| format!("line {line}, column {column}: ")).unwrap_or_default())]
+#[error("{}{what}", .place.map_or_default(|(line, column)| format!("line {line}, column {column}: ")))]
 pub struct DocumentError {
     /// Line and column, if they are known.
     pub place: Option<(u64, u64)>,
@@ -133,7 +133,7 @@ fn describe_error(error: &Error, field: &str, value: Option<String>) -> String {
             "the UpgradePlan is too large. Hint: Use fewer nested lists, mappings and aliases".to_owned()
         }
         error if is_of_a_value(error) => {
-            let allowed = allowed(field).map(|allowed| format!("; expected {allowed}")).unwrap_or_default();
+            let allowed = allowed(field).map_or_default(|allowed| format!("; expected {allowed}"));
             match value {
                 Some(value) => format!("{of_document}: {value} is invalid{allowed}"),
                 None => format!("{of_document} has no value{allowed}"),

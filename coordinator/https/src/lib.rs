@@ -19,9 +19,10 @@ use hyper_util::client::proxy::matcher::Matcher;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use liftlock_identity::files::{self, FileError};
 use liftlock_proto::causes::causes;
+use liftlock_proto::crypto;
+use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 use tower::util::BoxCloneSyncService;
@@ -62,6 +63,8 @@ pub enum HttpsError {
     Body { most: usize, why: Box<dyn Error + Send + Sync> },
     #[error("the server sent no answer within {} s", .0.as_secs())]
     Slow(Duration),
+    #[error("TLS cannot be set up. Cause: {0}")]
+    Tls(#[from] rustls::Error),
     #[error(transparent)]
     File(#[from] FileError),
     #[error("{} does not exist", .0.display())]
@@ -91,9 +94,11 @@ pub fn address(url: &str) -> Result<Uri, String> {
 pub fn client(url: &Uri, ca_file: Option<&Path>) -> Result<HttpsClient, HttpsError> {
     let builder = HttpsConnectorBuilder::new();
     let builder = match ca_file {
-        None => builder.with_native_roots().map_err(HttpsError::Authorities)?,
+        None => {
+            builder.with_provider_and_native_roots(crypto::provider()).map_err(HttpsError::Authorities)?
+        }
         Some(file) => builder.with_tls_config(
-            ClientConfig::builder().with_root_certificates(authorities(file)?).with_no_client_auth(),
+            crypto::client()?.with_root_certificates(authorities(file)?).with_no_client_auth(),
         ),
     };
     let is_http = url.scheme() == Some(&Scheme::HTTP);
@@ -191,7 +196,7 @@ pub async fn refusal(
     let (mut body, mut begins) = (answer.into_body(), Vec::new());
     while begins.len() < MAX_ANSWER {
         let Ok(Some(Ok(frame))) = timeout_at(deadline, body.frame()).await else { break };
-        begins.extend_from_slice(frame.data_ref().map(AsRef::as_ref).unwrap_or_default());
+        begins.extend_from_slice(frame.data_ref().map_or_default(AsRef::as_ref));
     }
     begins.truncate(MAX_ANSWER);
     let mut text = String::from_utf8_lossy(&begins).into_owned();
@@ -208,7 +213,7 @@ pub async fn refusal(
 ///
 /// Liftlock must hide these parts if the server repeats them in its answer.
 fn secrets(request: &Request<String>) -> Vec<String> {
-    let path = request.uri().path_and_query().map(PathAndQuery::as_str).unwrap_or_default();
+    let path = request.uri().path_and_query().map_or_default(PathAndQuery::as_str);
     let parts = path.split(['/', '?', '&', '=']).filter(|part| part.len() >= MIN_SECRET_CHARS);
     let bearer = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let token = bearer.and_then(|bearer| bearer.split_once(' ')).map(|(_, token)| token);
@@ -229,7 +234,8 @@ mod tests {
     #[tokio::test]
     async fn https_request_goes_through_the_proxy_with_its_login() {
         let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let proxies = Matcher::builder().https(format!("http://a:b@{}", proxy.local_addr().unwrap())).build();
+        let proxies =
+            Matcher::builder().https(format!("http://a:b@{}", proxy.local_addr().unwrap())).build_lossy();
         let url: Uri = "https://chat.example/hook".parse().unwrap();
         let answer = async {
             let (mut stream, mut asked) = (proxy.accept().await.unwrap().0, String::new());

@@ -148,7 +148,7 @@ impl Keeper {
         let mut silent: BTreeSet<NodeName> = silent.into_iter().collect();
         silent.extend(report.nodes.keys().filter(|name| !connected(name)).cloned());
         v1::ListVersionsResponse {
-            catalogue: self.catalogue.as_ref().map(ToString::to_string).unwrap_or_default(),
+            catalogue: self.catalogue.as_ref().map_or_default(ToString::to_string),
             catalogue_flaw: flaw,
             nodes: report.nodes.len().try_into().unwrap_or(u32::MAX),
             silent: silent.into_iter().map(Into::into).collect(),

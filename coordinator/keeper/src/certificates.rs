@@ -146,8 +146,7 @@ impl Keeper {
         node: &NodeName,
         csr_der: &[u8],
     ) -> Result<String> {
-        let (key, scope) =
-            (CheckedRequest::parse(csr_der)?, state.role(node).map(Scope::Node).unwrap_or_default());
+        let (key, scope) = (CheckedRequest::parse(csr_der)?, state.role(node).map_or_default(Scope::Node));
         // An agent of an older Liftlock version gets a long-lived certificate, but only if it has
         // never had a short-lived one. The coordinator recognises such an agent by its key: older
         // versions reuse their key when they renew a certificate, and newer versions do not.

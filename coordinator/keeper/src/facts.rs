@@ -134,7 +134,7 @@ impl Facts {
     /// The hashes of the cluster's CA certificates. Empty if no control plane has reported them.
     pub(super) fn cluster_ca(&self) -> Vec<String> {
         let reported = self.newest(|cluster| !cluster.facts.ca_cert_hashes.is_empty());
-        reported.map(|cluster| cluster.facts.ca_cert_hashes.clone()).unwrap_or_default()
+        reported.map_or_default(|cluster| cluster.facts.ca_cert_hashes.clone())
     }
 
     /// Moves the Nodes and workloads out of a node's new `facts`. Returns false if they are changes

@@ -46,8 +46,7 @@ impl Keeper {
     /// What the cluster needs. No release counts while the catalogue cannot be read.
     pub fn needs(&self) -> Needs {
         let (catalogue, state) = (self.catalogue().ok(), self.lock());
-        let patches =
-            catalogue.map(|catalogue| patches(state.facts.report(), &catalogue)).unwrap_or_default();
+        let patches = catalogue.map_or_default(|catalogue| patches(state.facts.report(), &catalogue));
         Needs {
             patch: patches.difference(&state.saved.releases.undone).last().copied(),
             nodes: state.maintenance_facts().map(|(node, facts)| (node.clone(), facts.clone())).collect(),

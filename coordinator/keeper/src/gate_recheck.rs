@@ -334,7 +334,7 @@ impl State {
             due: due.into_iter().map(|(planned, _)| planned.name.clone()).collect(),
             control_planes: self.ask(self.control_planes(), false, 0),
             // A worker that is slower than the control planes would never answer the newest request.
-            workers: last.map(|last| self.unanswered(&last.workers)).unwrap_or_default(),
+            workers: last.map_or_default(|last| self.unanswered(&last.workers)),
             is_decided: false,
         }
     }

@@ -48,7 +48,7 @@ impl State {
             let cluster = newest.filter(|_| rollout.wants_kured_lock())?;
             Hold::by_kured(cluster.facts.kured.as_ref()?, |name| cluster.inventory.nodes.contains_key(name))
         };
-        let objects = newest.map(|cluster| cluster.facts.objects.as_slice()).unwrap_or_default();
+        let objects = newest.map_or_default(|cluster| cluster.facts.objects.as_slice());
         let errors = newest
             .and_then(|cluster| Some(cluster.facts.health.as_ref()?.errors.as_slice()))
             .unwrap_or_default();

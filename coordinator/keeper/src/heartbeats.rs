@@ -66,7 +66,7 @@ impl Heartbeats {
     }
 
     pub(super) fn last_output_step(&self, node: &NodeName) -> String {
-        self.latest().get(node).map(|latest| latest.step.clone()).unwrap_or_default()
+        self.latest().get(node).map_or_default(|latest| latest.step.clone())
     }
 
     fn take_output(&self, node: &NodeName, line: &v1::OutputLine, at_ms: u64) {

@@ -52,11 +52,7 @@ impl State {
         let invite = v1::Invite {
             node: node.to_string(),
             role: v1::Role::from(role).into(),
-            invitation_key: self
-                .sessions
-                .get(node)
-                .map(|session| session.invitation_key.clone())
-                .unwrap_or_default(),
+            invitation_key: self.sessions.get(node).map_or_default(|session| session.invitation_key.clone()),
             approval: self.approval_for(node),
         };
         let asked = v1::Asked { kind: Some(Asked::Invite(invite)) };

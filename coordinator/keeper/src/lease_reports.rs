@@ -299,7 +299,7 @@ impl State {
     fn describe_lease_result(&self, node: &NodeName) -> String {
         let planned = self.planned(node).map(|(planned, _)| planned);
         let ended: Vec<&str> = planned.into_iter().flat_map(removed_by).map(NodeName::as_str).collect();
-        let done = match planned.map(PlannedNode::part).unwrap_or_default() {
+        let done = match planned.map_or_default(PlannedNode::part) {
             Part::Raise => {
                 format!("is {}", self.rollout().map_or("done", |rollout| rollout.plan.policy.kind.done_as()))
             }

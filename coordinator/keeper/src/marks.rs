@@ -198,7 +198,7 @@ impl State {
             // The failed update may have changed the taint on some nodes, so it is no longer known
             // which nodes have it.
             marks.confirmed = None;
-            marks.trouble = Some((node.clone(), Some(failure).filter(|_| !is_expected)));
+            marks.trouble = Some((node.clone(), (!is_expected).then_some(failure)));
             marks.pause_ms = marks.pause_ms.saturating_mul(2).clamp(FIRST_PAUSE_MS, LONGEST_PAUSE_MS);
         }
     }

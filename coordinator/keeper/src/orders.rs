@@ -177,8 +177,7 @@ impl Keeper {
         let last = state.saved.newest();
         let number = last.map_or(1, |(number, _)| number + 1);
         let followed = document.is_some();
-        let mut change =
-            document.map(|(followed, hash)| followed.remember(hash, Some(number))).unwrap_or_default();
+        let mut change = document.map_or_default(|(followed, hash)| followed.remember(hash, Some(number)));
         if let PlanKind::Undo { from } = path.first.policy.kind {
             change.releases.insert(state.saved.releases.clone()).undone.insert(from);
         }
@@ -245,7 +244,7 @@ impl Keeper {
             )));
         }
         let way: Vec<String> = path.plans().map(destination).collect();
-        let named = name.map(|name| format!(", UpgradePlan {name}")).unwrap_or_default();
+        let named = name.map_or_default(|name| format!(", UpgradePlan {name}"));
         let nodes = counted(plan.nodes.len(), "node");
         change.history.push(HistoryRecord {
             plan: Some(now.first.id.clone()),

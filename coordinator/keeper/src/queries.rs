@@ -317,7 +317,7 @@ impl State {
         let mut accepted = rollout.accepted_orders();
         accepted.abort |= newest && self.rollback_is_stuck(now_ms);
         let accepted_orders = Some(messages::accepted_orders(accepted));
-        let waits_for = cause.map(|cause| cause.name().to_owned()).unwrap_or_default();
+        let waits_for = cause.map_or_default(|cause| cause.name().to_owned());
         let goes_on = newest && obstacle.is_none();
         let expected_end_ms = if goes_on { self.expected_end_ms(rollout, progressed_at_ms) } else { 0 };
         let warnings = if newest { self.warnings(rollout) } else { Vec::new() };
@@ -357,7 +357,7 @@ impl State {
             absent_since_ms: if connected { 0 } else { self.sessions.absent_since_ms(node) },
             last_output,
             last_output_kind,
-            last_output_step: lease.map(|_| self.heartbeats.last_output_step(node)).unwrap_or_default(),
+            last_output_step: lease.map_or_default(|_| self.heartbeats.last_output_step(node)),
             progressed_at_ms: lease.map_or(0, |lease| last_progress_ms(self.saved.history_of(lease.token))),
         }
     }
@@ -388,7 +388,7 @@ impl State {
                     .heartbeats
                     .last_output(node)
                     .filter(|(kind, _)| *kind == v1::OutputKind::CommandRuns);
-                let left = left.map(|(_, line)| format!(". Also: on {node}, {line}")).unwrap_or_default();
+                let left = left.map_or_default(|(_, line)| format!(". Also: on {node}, {line}"));
                 format!(
                     "the agent on {node} may be changing that node, but the coordinator has no record of \
                      this work. Cause: the coordinator's database was restored from an old backup. Note: No \

@@ -232,7 +232,7 @@ async fn situation(client: &mut Client) -> Result<Situation, CliError> {
         members: Vec::new(),
         workers: Vec::new(),
         running: None,
-        ignore_preflight_errors: newest.map(|policy| policy.ignore_preflight_errors).unwrap_or_default(),
+        ignore_preflight_errors: newest.map_or_default(|policy| policy.ignore_preflight_errors),
     };
     for entry in nodes {
         let node: NodeName = entry.name.parse().map_err(|_| CliError::OtherVersion)?;

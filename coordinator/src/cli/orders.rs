@@ -196,7 +196,7 @@ pub(crate) async fn retry(context: &CliContext, args: RetryArgs) -> Result<Exit,
         force: drain.on_blocked.is_some(),
         plain: drain.plain_drain,
     });
-    let request = RetryRequest { node: node.or(named).map(String::from).unwrap_or_default(), drain };
+    let request = RetryRequest { node: node.or(named).map_or_default(String::from), drain };
     order.carry_out(context, Order::Retry(request), None).await
 }
 
@@ -204,7 +204,7 @@ pub(crate) async fn rollback(context: &CliContext, args: RollbackArgs) -> Result
     let RollbackArgs { scope: Scope { node, named, cluster }, order, signing, accept } = args;
     let accepts = |name: &str| accept.iter().any(|gate| gate.eq_ignore_ascii_case(name));
     let request = RollbackRequest {
-        node: node.or(named).map(String::from).unwrap_or_default(),
+        node: node.or(named).map_or_default(String::from),
         accept_api_outage: accepts("api-outage"),
     };
     if cluster && !accepts("data-loss") {

@@ -217,7 +217,7 @@ async fn revoke(context: &CliContext, args: RevokeArgs) -> Result<Exit, CliError
     let tokens = client.list_tokens(ListTokensRequest {}).await?.into_inner().tokens;
     for id in ids_of(&id, &tokens)? {
         let entry = tokens.iter().find(|token| token.id == id);
-        let owner = entry.map(|token| format!(" of {}", token.name)).unwrap_or_default();
+        let owner = entry.map_or_default(|token| format!(" of {}", token.name));
         let request = RevokeTokenRequest { id: id.to_owned(), fenced, unused: Vec::new() };
         let answer = client.revoke_token(request).await?.into_inner();
         output::note(&format!(

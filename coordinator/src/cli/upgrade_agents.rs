@@ -113,7 +113,7 @@ fn with_agents(known: &[NodeEntry]) -> Result<Vec<NodeName>, CliError> {
 fn running_version(known: &[NodeEntry], node: &NodeName) -> String {
     let entry = known.iter().find(|entry| entry.name == node.as_str());
     let facts = entry.and_then(|entry| entry.facts.as_ref());
-    facts.map(|facts| facts.agent_version.clone()).unwrap_or_default()
+    facts.map_or_default(|facts| facts.agent_version.clone())
 }
 
 /// If all agents are skipped for the same reason, returns this reason. Otherwise returns `None`.

@@ -185,7 +185,7 @@ impl UpgradeSpecArgs {
                 if read.follow().is_some() {
                     output::note("`spec.follow` works only in an UpgradePlan that the coordinator watches.");
                 }
-                let name = read.name().map(ToString::to_string).unwrap_or_default();
+                let name = read.name().map_or_default(ToString::to_string);
                 let target = Target::Release(read.clone().wanted().0);
                 (target, document::request(read), Some(name))
             }
@@ -260,7 +260,7 @@ impl PolicyArgs {
                 soak_seconds: self.soak.filter(|_| self.strategy == Strategy::BlueGreen),
                 nodes: self.on_blocked.iter().filter_map(of_one).collect(),
             },
-            on_blocked: of_all.map(|arg| arg.action).unwrap_or_default(),
+            on_blocked: of_all.map_or_default(|arg| arg.action),
             ..self.upgrade.set_in(self.shared.set_in(self.system.set_in(Policy::default())))
         })
     }

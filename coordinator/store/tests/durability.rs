@@ -66,7 +66,7 @@ fn child_process_of_the_crash_tests() {
     let folder = Path::new(folder);
     if kind == "killed" {
         let commit = open(kind, folder);
-        for number in 1.. {
+        for number in 1..u32::MAX {
             commit(number);
             println!("\nacknowledged {number}");
         }

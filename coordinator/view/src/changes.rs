@@ -231,7 +231,7 @@ fn repeats_a_failure(reason: &str, rollout: &RolloutView) -> bool {
 }
 
 fn time(time: &LeaseTime) -> String {
-    let spent = |seconds: Option<f64>| seconds.map(format_duration).unwrap_or_default();
+    let spent = |seconds: Option<f64>| seconds.map_or_default(format_duration);
     let Some(lease) = time.lease_s.map(format_duration) else { return String::new() };
     format!(
         " in {lease} (commands {}, waiting for Kubernetes {}, etcd snapshot {}, overhead {})",

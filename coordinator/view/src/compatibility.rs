@@ -133,7 +133,7 @@ impl StopView {
             Support::Unspecified => (Tone::Notice, "unknown"),
             Support::Broken => (Tone::Bad, "fails"),
         };
-        let first = self.first_release.as_ref().map(|first| format!(" ({first})")).unwrap_or_default();
+        let first = self.first_release.as_ref().map_or_default(|first| format!(" ({first})"));
         Cell::new(tone, format!("{word}{first}"))
     }
 }

@@ -112,7 +112,7 @@ impl CommandView {
         let result = self.result.as_deref().unwrap_or("running");
         let result = paint.paint(if self.failed { Tone::Bad } else { Tone::Plain }, result);
         let duration =
-            self.duration.map(|duration| format!(" after {}", format_duration(duration))).unwrap_or_default();
+            self.duration.map_or_default(|duration| format!(" after {}", format_duration(duration)));
         format!("{}  {}{attempt}  {result}{duration}\n", format_timestamp(self.started_at), self.step)
     }
 }

@@ -44,9 +44,9 @@ impl RolloutNodeDetails {
         let node = &self.node;
         let standstill = self.rollout.standstill(now);
         let standstill = standstill.filter(|standstill| standstill.node.as_ref() == Some(&node.name));
-        let mut text = standstill.map(|found| found.line(now, paint) + "\n").unwrap_or_default();
+        let mut text = standstill.map_or_default(|found| found.line(now, paint) + "\n");
         let agent = if node.connected { "" } else { "agent not connected" };
-        let time = node.lease_seconds(now).map(format_duration).unwrap_or_default();
+        let time = node.lease_seconds(now).map_or_default(format_duration);
         let step = node
             .step
             .as_ref()

@@ -248,7 +248,7 @@ fn planned_node(node: PlannedNode, etcd_changes: bool) -> PlannedNodeView {
         zone: zone.flatten(),
         prepare: views(&node.prepare),
         steps: views(&node.steps),
-        packages: Some(node.packages.describe()).filter(|_| !node.packages.is_default()),
+        packages: (!node.packages.is_default()).then(|| node.packages.describe()),
         name: node.name.into(),
         role: node.role,
     }
@@ -629,7 +629,7 @@ fn summary_line(nodes: &[PlannedNodeView]) -> String {
         [] => String::new(),
         [node] => format!("{}, {}, {steps}", node.name, title(node.role)),
         [first, .., last] => {
-            let pool = first.pool.as_ref().map(|pool| format!(" of the pool {pool}")).unwrap_or_default();
+            let pool = first.pool.as_ref().map_or_default(|pool| format!(" of the pool {pool}"));
             let up_to = if nodes.iter().all(|node| node.steps.len() == most) { "" } else { "up to " };
             format!(
                 "{} workers{pool}, {up_to}{steps} each; first {}, last {}",
@@ -703,7 +703,7 @@ pub(super) fn title(role: Role) -> &'static str {
 }
 
 fn write_step(text: &mut String, number: usize, step: &StepView, undone: Option<String>, paint: Paint) {
-    let undone = undone.map(|undone| paint.paint(Tone::Faint, &undone)).unwrap_or_default();
+    let undone = undone.map_or_default(|undone| paint.paint(Tone::Faint, &undone));
     let line = format!("{number:>4}  {:<24}{undone}", step.step);
     let _ = writeln!(text, "{}", line.trim_end());
     for command in &step.commands {

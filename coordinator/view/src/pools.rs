@@ -47,7 +47,7 @@ pub(super) fn write_pools(text: &mut String, plan: &PlanView) {
         let zones = nodes.chunk_by(|one, next| one.zone == next.zone).map(|zone| {
             let names: Vec<&str> = zone.iter().map(|node| node.name.as_str()).collect();
             let of = zone.first().and_then(|node| node.zone.as_ref());
-            let of = of.map(|zone| format!(" (zone {zone})")).unwrap_or_default();
+            let of = of.map_or_default(|zone| format!(" (zone {zone})"));
             format!("{}{of}", if plan.is_large() { counted(names.len(), "node") } else { names.join(", ") })
         });
         let meaning = if pool.name == OTHERS { " (workers without a named pool)" } else { "" };

@@ -41,7 +41,7 @@ pub fn reminder(order: &Order, now: &RolloutView, paint: Paint) -> String {
     let Order::Retry(retry) = order else { return String::new() };
     let failure =
         now.nodes.iter().find(|node| node.name == retry.node).and_then(|node| node.failure_line(paint));
-    failure.map(|failure| format!("{failure}\n\n")).unwrap_or_default()
+    failure.map_or_default(|failure| format!("{failure}\n\n"))
 }
 
 /// The rollout as it will be right after an operator's command, such as `liftlock resume`.

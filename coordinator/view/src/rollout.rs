@@ -307,7 +307,7 @@ impl From<v1::RolloutNode> for RolloutNodeView {
             failure: non_empty(message.failure),
             leased_at: from_unix_ms(message.leased_at_ms),
             lease_ended_at: from_unix_ms(message.lease_ended_at_ms),
-            time: message.timings.filter(|_| ended).map(Into::into).unwrap_or_default(),
+            time: message.timings.filter(|_| ended).map_or_default(Into::into),
             connected: message.connected,
             last_output: non_empty(message.last_output),
             last_output_kind,
@@ -686,7 +686,7 @@ impl RolloutView {
                 Cell::plain(&node.name),
                 Cell::new(node.tone(), node.phase.shown()),
                 Cell::plain(step),
-                Cell::plain(node.lease_seconds(now).map(format_duration).unwrap_or_default()),
+                Cell::plain(node.lease_seconds(now).map_or_default(format_duration)),
             ];
             let agent =
                 if node.lacks_agent() { Cell::new(Tone::Bad, "not connected") } else { Cell::plain("") };
@@ -703,14 +703,14 @@ impl RolloutView {
             "AGENT",
         ]);
         for node in &self.nodes {
-            let time = |seconds: Option<f64>| Cell::plain(seconds.map(format_duration).unwrap_or_default());
+            let time = |seconds: Option<f64>| Cell::plain(seconds.map_or_default(format_duration));
             let agent =
                 if node.connected { Cell::plain("connected") } else { Cell::new(Tone::Bad, "not connected") };
             table.row(vec![
                 Cell::plain(&node.name),
                 Cell::plain(node.role),
                 Cell::new(node.tone(), node.phase.shown()),
-                Cell::plain(node.fencing_token.map(|token| token.to_string()).unwrap_or_default()),
+                Cell::plain(node.fencing_token.map_or_default(|token| token.to_string())),
                 Cell::plain(node.progress()),
                 time(node.lease_seconds(now)),
                 time(node.time.child_s),

@@ -166,7 +166,7 @@ impl RolloutView {
             && self.nodes.iter().all(|node| node.phase != NodePhase::Leased);
         let reason = self.reason.clone().or_else(|| paused.then(|| "the rollout is paused".to_owned()))?;
         let left = self.held_until.map(|until| until.duration_since(now)).filter(SignedDuration::is_positive);
-        let left = left.map(|left| format!(", in {}", minutes(left))).unwrap_or_default();
+        let left = left.map_or_default(|left| format!(", in {}", minutes(left)));
         let stuck = self
             .waits_for
             .zip(self.held_since)
@@ -323,7 +323,7 @@ mod tests {
         };
         let now = Timestamp::from_millisecond(NIGHT.try_into().unwrap()).unwrap();
         let standstill = RolloutView::from(rollout).standstill(now);
-        standstill.map(|standstill| standstill.line(now, Paint::OFF)).unwrap_or_default()
+        standstill.map_or_default(|standstill| standstill.line(now, Paint::OFF))
     }
 
     #[test]

@@ -14,12 +14,12 @@ pub fn from_unix_ms(unix_ms: u64) -> Option<Timestamp> {
 
 /// Formats a time in UTC and whole seconds: `2026-01-31T12:00:00Z`. `None` becomes an empty text.
 pub fn format_timestamp(moment: Option<Timestamp>) -> String {
-    moment.map(|moment| moment.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()).unwrap_or_default()
+    moment.map_or_default(|moment| moment.strftime("%Y-%m-%dT%H:%M:%SZ").to_string())
 }
 
 /// Formats a time in UTC without its date: `12:00:00`. `None` becomes an empty text.
 pub fn time_of_day(moment: Option<Timestamp>) -> String {
-    moment.map(|moment| moment.strftime("%H:%M:%S").to_string()).unwrap_or_default()
+    moment.map_or_default(|moment| moment.strftime("%H:%M:%S").to_string())
 }
 
 /// Converts a duration from a gRPC message, in milliseconds, to seconds.

@@ -115,7 +115,7 @@ impl View for VersionsView {
                     0 => String::new(),
                     count => format!("{count} of {}", self.nodes),
                 }),
-                Cell::plain(version.text.as_deref().map(in_a_line).unwrap_or_default()).full(),
+                Cell::plain(version.text.as_deref().map_or_default(in_a_line)).full(),
             ]);
         }
         let mut text = table.render(paint);

@@ -57,7 +57,7 @@ impl Objects for RealKube {
     async fn list(&self, path: &str) -> HostResult<Vec<Value>> {
         let list: Option<List<Value>> =
             self.admin.json_opt(&format!("cannot list {path}"), &get(path)?).await?;
-        Ok(list.map(|list| list.items).unwrap_or_default())
+        Ok(list.map_or_default(|list| list.items))
     }
 
     async fn scan(&self, path: &str, wants_more: &mut (dyn FnMut(Value) -> bool + Send)) -> HostResult<()> {

@@ -77,7 +77,7 @@ fn tls(config: &Config) -> Result<ClientConfig> {
     if roots.is_empty() && config.cluster_url.scheme_str() == Some("https") {
         bail!("the kubeconfig names no certificate authority");
     }
-    let builder = ClientConfig::builder().with_root_certificates(Arc::new(roots));
+    let builder = liftlock_proto::crypto::client()?.with_root_certificates(Arc::new(roots));
     Ok(match identity(&config.auth_info)? {
         // `openssl x509 -req` makes such certificates, and rustls cannot compare them with their keys.
         Some((certificates, key)) if Certificate::of(&certificates).is_some_and(|one| one.is_version_1) => {

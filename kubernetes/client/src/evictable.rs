@@ -384,7 +384,7 @@ impl DrainForecastInput {
         let (apart, otherwise) = spec.bounds(&metadata.labels);
         let AllowedNodes { only_on, otherwise: bound_otherwise } =
             self.allowed_nodes(&spec).and(AllowedNodes { only_on: None, otherwise });
-        let workload = metadata.workload().map(|of| format!("{} {}", of.kind, of.name)).unwrap_or_default();
+        let workload = metadata.workload().map_or_default(|of| format!("{} {}", of.kind, of.name));
         let safe_to_evict = metadata.is_safe_to_evict(&spec.volumes);
         let alike = PodGroupKey {
             pod: if workload.is_empty() { metadata.name } else { String::new() },

@@ -240,7 +240,7 @@ impl Kube for RealKube {
                      Cause: {error}"
             );
         }
-        let version = expected.map(|expected| format!(" with kubelet {expected}")).unwrap_or_default();
+        let version = expected.map_or_default(|expected| format!(" with kubelet {expected}"));
         let what = format!("the Node {} to be Ready{version}", self.node);
         Err(HostError::Timeout { what, limit, seen: last })
     }

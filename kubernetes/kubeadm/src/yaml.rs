@@ -47,7 +47,8 @@ pub fn read<T: DeserializeOwned + Clone + 'static>(text: &str) -> Result<T, Stri
 }
 
 fn deserialize<T: DeserializeOwned>(text: &str) -> Result<T, String> {
-    let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins };
+    let options =
+        serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins, coerce_quoted_scalars: true };
     serde_saphyr::from_str_with_options(text, options).map_err(|error| error_text(&error))
 }
 

@@ -56,8 +56,7 @@ pub async fn cluster(api: &Api, nodes: &[NodeState]) -> ClusterFacts {
     );
     let name =
         configuration.as_ref().ok().and_then(ClusterConfiguration::name).unwrap_or_default().to_owned();
-    let kubeadm_api_version =
-        configuration.as_ref().map(|found| found.api_version.clone()).unwrap_or_default();
+    let kubeadm_api_version = configuration.as_ref().map_or_default(|found| found.api_version.clone());
     let arguments = configuration.map(|configuration| ArgumentFacts {
         unread: String::new(),
         arguments: extra_arguments(&configuration),
@@ -66,7 +65,7 @@ pub async fn cluster(api: &Api, nodes: &[NodeState]) -> ClusterFacts {
         name,
         kubeadm_api_version,
         nodes: nodes.iter().zip(labels::of_nodes(nodes)).map(node).collect(),
-        dns_unread: dns.as_ref().err().map(ToString::to_string).unwrap_or_default(),
+        dns_unread: dns.as_ref().err().map_or_default(ToString::to_string),
         dns: dns.ok().flatten().map(|Replicas { wanted, ready }| v1::Replicas { wanted, ready }),
         workloads: Some(workloads),
         storage: Some(storage),

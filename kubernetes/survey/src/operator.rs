@@ -112,7 +112,7 @@ impl Cluster {
         let server = shown_url(config.cluster_url.to_string().trim_end_matches('/'));
         let program = config.auth_info.exec.as_ref().and_then(|exec| exec.command.clone());
         login::log_in(&mut config.auth_info).map_err(|error| {
-            OpenError::Kubeconfig(described(&error) + &program.as_deref().map(login_note).unwrap_or_default())
+            OpenError::Kubeconfig(described(&error) + &program.as_deref().map_or_default(login_note))
         })?;
         let certificate = client::certificate(&config.auth_info);
         let client = connect(config, certificate).map_err(OpenError::Kubeconfig)?;

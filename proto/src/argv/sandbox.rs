@@ -55,7 +55,7 @@ pub fn systemctl_stop_sandbox() -> Argv {
 
 /// Runs a program of the sandbox without the right to change mounts, and below `root` if given.
 pub fn confined(root: Option<&str>, program: &[String]) -> Argv {
-    let chroot = root.map(|root| argv(&["chroot", root])).unwrap_or_default();
+    let chroot = root.map_or_default(|root| argv(&["chroot", root]));
     [argv(&["setpriv", "--bounding-set=-sys_admin,-setpcap", "--"]), chroot, program.to_vec()].concat()
 }
 

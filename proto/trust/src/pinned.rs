@@ -42,8 +42,7 @@ pub struct PinnedCa {
 impl PinnedCa {
     /// Trusts only the CA with this hash ([`certificate_sha256`]).
     pub fn new(ca_sha256: &str) -> Arc<Self> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        Arc::new(Self { ca_sha256: ca_sha256.to_owned(), provider })
+        Arc::new(Self { ca_sha256: ca_sha256.to_owned(), provider: liftlock_proto::crypto::provider() })
     }
 
     fn foreign(&self) -> rustls::Error {

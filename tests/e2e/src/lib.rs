@@ -2,6 +2,8 @@
 //! This library drives a browser for them.
 
 #![expect(clippy::disallowed_methods, reason = "tests use files and processes directly")]
-#![expect(clippy::indexing_slicing, reason = "the stand-ins index JSON that they made themselves")]
 
 pub mod browser;
+
+// The demo gets the same libraries as the tests, so cargo builds them only once.
+use liftlock_features as _;

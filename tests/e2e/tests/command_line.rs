@@ -1,8 +1,6 @@
 //! Compares the command line's output with golden files. Use `cargo insta review` to view and
 //! accept changes.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::time::Duration;
 
 use camino::Utf8Path;

@@ -2,7 +2,6 @@
 //! commands.
 
 #![expect(clippy::disallowed_methods, reason = "tests use files and processes directly")]
-#![expect(clippy::indexing_slicing, reason = "the stand-ins index JSON that they made themselves")]
 
 pub mod binaries;
 pub mod impostor;

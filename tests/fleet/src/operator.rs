@@ -34,7 +34,7 @@ impl Operator {
             certificate_pem: read("cert.pem")?,
             ca_pem: read("ca.pem")?,
         };
-        _ = rustls::crypto::ring::default_provider().install_default();
+        liftlock_proto::crypto::install();
         let channel = identity.endpoints(&coordinator)?.connect().await?;
         Ok(Self { client: OperatorServiceClient::new(channel) })
     }

@@ -9,6 +9,7 @@ use liftlock_identity::clock::SystemClock;
 use liftlock_identity::scope::Scope;
 use liftlock_identity::subject::Subject;
 use liftlock_keeper::{Keeper, SessionId};
+use liftlock_proto::crypto;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::step::STEP_LIST_VERSION;
 use liftlock_proto::v1;
@@ -23,10 +24,10 @@ use liftlock_view::nodes::NodesView;
 use liftlock_view::paint::Paint;
 use liftlock_view::rollout::RolloutView;
 use prost::Message;
+use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Builder;
 use tokio::sync::{mpsc, watch};
@@ -180,15 +181,17 @@ async fn connect_operator(authority: &Authority, folder: &std::path::Path) -> Op
     roots.add_parsable_certificates(chain(authority.certificate_pem())?);
 
     let own = authority.server(folder, &["localhost".to_owned()], &SystemClock).ok()?;
-    let clients = WebPkiClientVerifier::builder(Arc::new(roots.clone())).build().ok()?;
-    let server = ServerConfig::builder().with_client_cert_verifier(clients);
+    let clients = WebPkiClientVerifier::builder_with_provider(Arc::new(roots.clone()), crypto::provider())
+        .build()
+        .ok()?;
+    let server = crypto::server().ok()?.with_client_cert_verifier(clients);
     let server = server.with_single_cert(chain(&own.certificate_pem)?, key(&own.key_pem)?).ok()?;
 
     let request = CertificateRequest::new("fuzzer").ok()?;
     let subject = Subject::requested(v1::Subject::Operator, "fuzzer").ok()?;
     let checked = CheckedRequest::parse(&request.csr_der).ok()?;
     let certificate = authority.sign(&checked, &subject, &Scope::Unset, 0..u32::MAX.into()).ok()?;
-    let client = ClientConfig::builder().with_root_certificates(roots);
+    let client = crypto::client().ok()?.with_root_certificates(roots);
     let client = client.with_client_auth_cert(chain(&certificate)?, key(&request.key_pem)?).ok()?;
 
     let listener = TcpListener::bind("127.0.0.1:0").await.ok()?;

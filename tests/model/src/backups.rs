@@ -1,11 +1,6 @@
 //! A simulated node for tests. It has backups from earlier plans.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::missing_panics_doc,
-    reason = "a test fails by panicking"
-)]
+#![expect(clippy::missing_panics_doc, reason = "a test fails by panicking")]
 
 use camino::Utf8PathBuf;
 use liftlock_agent_node::backup::digest::FileDigest;

@@ -220,7 +220,7 @@ impl NodeTwin {
         loop {
             let (failure, next) = self.machine(|machine| {
                 let unit = machine.units.get(name);
-                unit.map(|unit| (unit.failure.clone(), unit.ops.front().cloned())).unwrap_or_default()
+                unit.map_or_default(|unit| (unit.failure.clone(), unit.ops.front().cloned()))
             })?;
             let Some(op) = next.filter(|_| failure.is_none()) else { return Ok(failure) };
             let come = |world: &mut World| (!op.waits_for(world, &self.name)).then_some(());

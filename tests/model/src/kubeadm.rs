@@ -84,7 +84,7 @@ pub(super) fn state(world: &World, node: &str, arguments: &[&str]) -> Result<Sta
         Some((component, String::from_utf8_lossy(machine.manifest(component)?).into_owned()))
     });
     let patches = arguments.iter().find_map(|argument| argument.strip_prefix("--patches="));
-    let patches = patches.map(|folder| machine.disk.below(folder.into())).unwrap_or_default();
+    let patches = patches.map_or_default(|folder| machine.disk.below(folder.into()));
     let patches = patches
         .into_iter()
         .map(|(path, file)| (path.file_name().unwrap_or_default().to_owned(), file.content.to_vec()));

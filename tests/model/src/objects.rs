@@ -1,7 +1,5 @@
 //! Simulates the part of the API server that stores, applies and deletes objects.
 
-#![expect(clippy::indexing_slicing, reason = "a missing field is null, and only objects are stored")]
-
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;

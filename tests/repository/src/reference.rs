@@ -196,7 +196,7 @@ fn has(command: &Command, argument: &Arg) -> bool {
 
 /// The description of a command, wrapped at 100 columns like the other pages.
 fn about(command: &Command) -> String {
-    let text = command.get_long_about().or(command.get_about()).map(ToString::to_string).unwrap_or_default();
+    let text = command.get_long_about().or(command.get_about()).map_or_default(ToString::to_string);
     wrapped(&if text.ends_with('.') { text } else { text + "." })
 }
 
@@ -221,7 +221,7 @@ fn option(argument: &Arg) -> String {
         (None, Some(long)) => format!("--{long}{value}"),
         _ => value.trim_start().to_owned(),
     };
-    let help = argument.get_long_help().or(argument.get_help()).map(ToString::to_string).unwrap_or_default();
+    let help = argument.get_long_help().or(argument.get_help()).map_or_default(ToString::to_string);
     let mut meaning = help.split_whitespace().collect::<Vec<_>>().join(" ");
     let values: Vec<String> =
         argument.get_possible_values().iter().map(|value| format!("`{}`", value.get_name())).collect();

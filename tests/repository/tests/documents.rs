@@ -1,7 +1,6 @@
 //! Checks that the documentation and the packages agree with the code.
 
 #![expect(clippy::disallowed_methods, reason = "tests use files and processes directly")]
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::collections::BTreeSet;
 use std::fs;

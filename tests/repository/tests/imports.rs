@@ -93,7 +93,7 @@ fn follow(path: Utf8PathBuf, name: &Ident) -> Utf8PathBuf {
     match name.to_string().as_str() {
         "crate" => Utf8PathBuf::new(),
         "self" => path,
-        "super" => path.parent().map(Utf8Path::to_path_buf).unwrap_or_default(),
+        "super" => path.parent().map_or_default(Utf8Path::to_path_buf),
         name => path.join(name),
     }
 }

@@ -10,7 +10,6 @@
 //! [`run`] simulates one rollout on a new cluster, and [`life`] many operations on one cluster.
 
 #![expect(clippy::disallowed_methods, reason = "tests use files and processes directly")]
-#![expect(clippy::indexing_slicing, reason = "the stand-ins index JSON that they made themselves")]
 
 mod disk;
 pub mod features;

@@ -953,7 +953,7 @@ fn set_up_pools(world: &mut World, schedule: &Schedule) {
     }
     let Some(blocked) = &pools.blocked else { return };
     if let Some(node) = world.cluster.nodes.get_mut(&blocked.node) {
-        node.on_blocked = blocked.annotation.map(|setting| setting.name().to_owned()).unwrap_or_default();
+        node.on_blocked = blocked.annotation.map_or_default(|setting| setting.name().to_owned());
     }
     world.cluster.add_pod("guarded", &blocked.node, |_| {});
     let budget = Budget { name: "guard".to_owned(), min_available: 1 };

@@ -135,7 +135,7 @@ impl State {
 
     /// The nodes of the newest rollout's plan.
     fn names(&self) -> Vec<String> {
-        let prefix = self.newest.as_ref().map(|head| format!("{head}/plan/")).unwrap_or_default();
+        let prefix = self.newest.as_ref().map_or_default(|head| format!("{head}/plan/"));
         let plan = self.entries.range(prefix.clone()..).take_while(|(key, _)| key.starts_with(&prefix));
         let planned = plan.filter_map(|(_, value)| serde_json::from_slice::<PlannedNode>(value).ok());
         planned.map(|planned| planned.name.to_string()).collect()

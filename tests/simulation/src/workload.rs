@@ -282,7 +282,7 @@ impl Schedule {
                 workers: pools.workers(),
                 // Enough for the wait for load balancers, an absent coordinator, and one pod's start and end.
                 drain_timeout_seconds: 150,
-                on_blocked: pools.blocked.as_ref().map(|blocked| blocked.policy).unwrap_or_default(),
+                on_blocked: pools.blocked.as_ref().map_or_default(|blocked| blocked.policy),
                 ..policy
             },
             Wanted::Path { workers_skip_stops } => {

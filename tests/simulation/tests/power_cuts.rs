@@ -12,8 +12,6 @@
 //! system.
 
 #![expect(clippy::disallowed_methods, reason = "this test starts itself as a child")]
-#![expect(clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking")]
-#![expect(clippy::indexing_slicing, reason = "a test fails by panicking")]
 
 use std::fs::File;
 use std::io::Write;

@@ -5,8 +5,6 @@
 //! workers in parallel, and crash the coordinator. Each run crashes just before or just after a
 //! different commit. Two tests crash an undo and a maintenance in each of their own steps.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::time::Duration;
 
 use liftlock_proto::workers::Share;

@@ -423,7 +423,7 @@ impl Cluster {
 
     /// The containers that run on a node.
     pub fn containers(&self, node: &str) -> Vec<Container> {
-        self.machines.get(node).map(|machine| machine.runtime.containers()).unwrap_or_default()
+        self.machines.get(node).map_or_default(|machine| machine.runtime.containers())
     }
 
     /// The lowest number of ready pods that a workload has had. The measurement starts the first

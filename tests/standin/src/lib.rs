@@ -13,7 +13,6 @@
 //! transcripts.
 
 #![expect(clippy::disallowed_methods, reason = "tests use files and processes directly")]
-#![expect(clippy::indexing_slicing, reason = "the stand-ins index JSON that they made themselves")]
 
 pub use liftlock_model::rules::{manifest, release};
 

@@ -157,10 +157,10 @@ pub fn archive_name(package: &str, version: &str) -> String {
 
 /// The SHA-256 of these bytes, as lower-case hexadecimal digits.
 pub fn sha256(bytes: &[u8]) -> String {
-    format!("{:x}", Sha256::digest(bytes))
+    hex::encode(Sha256::digest(bytes))
 }
 
 /// The SHA-512 of these bytes, as lower-case hexadecimal digits.
 pub fn sha512(bytes: &[u8]) -> String {
-    format!("{:x}", Sha512::digest(bytes))
+    hex::encode(Sha512::digest(bytes))
 }

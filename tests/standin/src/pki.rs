@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use camino::Utf8Path;
+use liftlock_proto::crypto;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
@@ -104,15 +105,12 @@ pub fn server_config(
     for authority in CertificateDer::pem_file_iter(client_authority)? {
         roots.add(authority?)?;
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let mut verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider));
+    let mut verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), crypto::provider());
     if anonymous {
         verifier = verifier.allow_unauthenticated();
     }
-    let mut config = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .with_client_cert_verifier(verifier.build()?)
-        .with_single_cert(chain, key)?;
+    let mut config =
+        crypto::server()?.with_client_cert_verifier(verifier.build()?).with_single_cert(chain, key)?;
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
     Ok(Arc::new(config))
 }

@@ -2,7 +2,6 @@
 //! on a real cluster. Also checks that the agent's tests use the same steps that the coordinator
 //! plans.
 
-#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test fails by panicking")]
 #![expect(clippy::disallowed_methods, reason = "tests use files and processes directly")]
 
 use std::collections::BTreeSet;
@@ -662,7 +661,7 @@ async fn as_kubelet(cluster: &Cluster, node: &str) -> kube::Client {
 }
 
 async fn client(config: Kubeconfig) -> kube::Client {
-    _ = rustls::crypto::ring::default_provider().install_default();
+    liftlock_proto::crypto::install();
     let mut config =
         kube::Config::from_custom_kubeconfig(config, &KubeConfigOptions::default()).await.unwrap();
     config.default_retry = false;

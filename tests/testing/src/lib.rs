@@ -1,11 +1,6 @@
 //! Assertions, sample plans and scratch folders for the tests of all crates.
 
-#![expect(
-    clippy::panic,
-    clippy::unwrap_used,
-    clippy::missing_panics_doc,
-    reason = "a test fails by panicking"
-)]
+#![expect(clippy::missing_panics_doc, reason = "a test fails by panicking")]
 
 pub mod facts;
 pub mod sample;

@@ -89,7 +89,7 @@ impl NodePackages {
             dnf: rpm(&DNF),
             zypper: rpm(&ZYPPER),
             plain: PlainFiles::new(Arc::clone(&machine), path, directory(PackageFormat::Program)),
-            manager: settings.manager.map(OnceLock::from).unwrap_or_default(),
+            manager: settings.manager.map_or_default(OnceLock::from),
             machine,
         }
     }

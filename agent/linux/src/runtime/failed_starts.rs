@@ -72,5 +72,5 @@ fn tail(log: &mut dyn RandomAccess) -> String {
     let length = u16::try_from(log.size()).unwrap_or(TAIL);
     let mut bytes = vec![0; length.into()];
     let read = log.read_at(log.size() - u64::from(length), &mut bytes);
-    read.map(|()| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
+    read.map_or_default(|()| String::from_utf8_lossy(&bytes).into_owned())
 }

@@ -360,14 +360,14 @@ fn transient(status: &Status) -> bool {
 
 fn to_running_container(container: &Container, images: &[Image]) -> RunningContainer {
     let label = |key: &str| container.labels.get(key).cloned().unwrap_or_default();
-    let asked_for = container.image.as_ref().map(|image| image.image.clone()).unwrap_or_default();
+    let asked_for = container.image.as_ref().map_or_default(|image| image.image.clone());
     // containerd identifies a container's image by the image id. CRI-O uses a digest. Neither uses
     // the tag, even if the pod specifies one.
     let is_it = |image: &&Image| {
         let names = || std::iter::once(&image.id).chain(&image.repo_digests);
         names().any(|name| *name == container.image_ref || *name == asked_for)
     };
-    let mut tags = images.iter().find(is_it).map(|image| image.repo_tags.clone()).unwrap_or_default();
+    let mut tags = images.iter().find(is_it).map_or_default(|image| image.repo_tags.clone());
     if tags.is_empty() && !asked_for.is_empty() {
         tags.push(asked_for);
     }

@@ -23,7 +23,7 @@ fn mode(path: &Utf8Path) -> u32 {
 }
 
 fn sha256(content: impl AsRef<[u8]>) -> String {
-    format!("{:x}", Sha256::digest(content))
+    hex::encode(Sha256::digest(content))
 }
 
 /// Collects the chunks of a stream.

@@ -51,7 +51,7 @@ impl Programs {
 
     /// Finds the program named by the command's first word.
     pub(super) fn find(&self, argv: &Argv) -> HostResult<Utf8PathBuf> {
-        let name = argv.first().map(String::as_str).unwrap_or_default();
+        let name = argv.first().map_or_default(String::as_str);
         let found = if name.starts_with('/') {
             Some(Utf8PathBuf::from(name))
         } else if name.is_empty() || name.contains('/') {

@@ -135,7 +135,7 @@ enum Job {
 
 impl<'a> Walk<'a> {
     fn new(survey: &'a Survey) -> Self {
-        let began = survey.known.as_ref().map(|known| known.began).unwrap_or_default();
+        let began = survey.known.as_ref().map_or_default(|known| known.began);
         let settled = Moment(began.0.saturating_sub(COARSEST_TIMESTAMP_SECS), began.1);
         Self { survey, settled, queue: Mutex::default(), changed: Condvar::new() }
     }

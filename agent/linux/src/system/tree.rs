@@ -328,7 +328,7 @@ pub(super) fn stream(
     loop {
         let length = input.read(&mut buffer).map_err(failed("cannot read", source))?;
         let Some(bytes) = buffer.get(..length).filter(|bytes| !bytes.is_empty()) else {
-            return Ok((size, format!("{:x}", hash.finalize())));
+            return Ok((size, hex::encode(hash.finalize())));
         };
         hash.update(bytes);
         output.write_all(bytes).map_err(failed("cannot write", target))?;

@@ -118,7 +118,7 @@ impl Set {
         }
         manifests.sort_by_key(|manifest| order::rank(&manifest.name.kind));
         let name = folder.file_name().unwrap_or_default().to_owned();
-        Ok(Self { name, digest: format!("{:x}", digest.finalize()), take_over, manifests })
+        Ok(Self { name, digest: hex::encode(digest.finalize()), take_over, manifests })
     }
 
     /// The names of all objects in this set.

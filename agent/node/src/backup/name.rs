@@ -44,7 +44,8 @@ impl BackupName {
         let rest = text.strip_prefix("liftlock-")?;
         let (rest, time) = rest.split_at_checked(rest.len().checked_sub(TIME_LENGTH)?)?;
         let (plan, node) = rest.strip_suffix('-')?.split_at_checked("p-0123456789ab".len())?;
-        let taken_at = DateTime::strptime(TIME, time).ok()?.to_zoned(TimeZone::UTC).ok()?.timestamp();
+        let taken_at =
+            DateTime::strptime(TIME, time).ok()?.to_zoned_datetime(TimeZone::UTC).ok()?.timestamp();
         let name = Self { plan: plan.parse().ok()?, node: node.strip_prefix('-')?.parse().ok()?, taken_at };
         // Accept the name only if Liftlock would write it in exactly this form. This check is
         // needed because `strptime` also accepts other notations of the time.

@@ -27,7 +27,7 @@ pub(super) async fn find(
     configuration: &ClusterConfiguration,
 ) -> HostResult<Compared> {
     let manifests = manifests(host, kubeadm).await?;
-    Ok(manifests.map(|(made, found)| compare(&made, &found, configuration)).unwrap_or_default())
+    Ok(manifests.map_or_default(|(made, found)| compare(&made, &found, configuration)))
 }
 
 /// The manifest that kubeadm writes, and the one on the node.

@@ -375,7 +375,7 @@ mod tests {
             env.sort_by_key(|variable| variable["name"].as_str().unwrap().to_owned());
         }
         let inner = object.get_mut("resources").map(Value::take);
-        object["resources"] = inner.map(meaning).unwrap_or_default();
+        object["resources"] = inner.map_or_default(meaning);
         let is_something = |value: &Value| !value.is_null() && *value != json!([]) && *value != json!({});
         object.as_object_mut().unwrap().retain(|_, value| is_something(value));
         object

@@ -26,7 +26,7 @@ pub async fn describe(host: &Host) -> EtcdDescription {
         description.manifest_failure = error.to_string();
     }
     let version = control_plane_version(host).await;
-    description.control_plane_version = version.map(|version| version.to_string()).unwrap_or_default();
+    description.control_plane_version = version.map_or_default(|version| version.to_string());
     match running(host).await {
         Ok((version, revision, members)) => {
             description.version = version;

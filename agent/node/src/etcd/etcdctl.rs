@@ -15,7 +15,7 @@ use crate::static_pod::StaticPod;
 pub async fn command(host: &Host, node: &str) -> String {
     let (files, layout) = (host.files.as_ref(), &host.layout);
     if let Ok(Some(ExternalEtcd { urls, ca, identity })) = ExternalEtcd::find(files, layout).await {
-        let ca = ca.map(|ca| format!(" --cacert={ca}")).unwrap_or_default();
+        let ca = ca.map_or_default(|ca| format!(" --cacert={ca}"));
         let identity = identity.map(|(certificate, key)| format!(" --cert={certificate} --key={key}"));
         return format!("etcdctl --endpoints={}{ca}{}", urls.join(","), identity.unwrap_or_default());
     }

@@ -122,7 +122,7 @@ impl Service {
         };
         let expand =
             |word: Word| match word.text.strip_prefix('$').filter(|name| !name.starts_with(['{', '$'])) {
-                Some(name) => self.variables.get(name).map(words_of).unwrap_or_default(),
+                Some(name) => self.variables.get(name).map_or_default(words_of),
                 None => vec![Word { text: self.substituted(&word.text), ..word }],
             };
         self.start.iter().flat_map(words_of).flat_map(expand).collect()

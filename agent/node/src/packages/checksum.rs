@@ -1,11 +1,10 @@
 //! Computes checksums of files that are too large to load into memory.
 
-use std::fmt::{self, Display, LowerHex};
+use std::fmt::{self, Display};
 
 use async_trait::async_trait;
 use camino::Utf8Path;
 use liftlock_agent_host::{ChunkSink, Files, HostResult};
-use sha2::digest::Output;
 use sha2::{Digest, Sha256, Sha512};
 
 /// A package's checksum from the repository's index, in lower-case hexadecimal. There is one
@@ -65,12 +64,8 @@ pub async fn sha256_of(files: &dyn Files, path: &Utf8Path) -> HostResult<Option<
     sum_of::<Sha256>(files, path).await
 }
 
-async fn sum_of<D>(files: &dyn Files, path: &Utf8Path) -> HostResult<Option<String>>
-where
-    D: Digest + Send,
-    Output<D>: LowerHex,
-{
+async fn sum_of<D: Digest + Send>(files: &dyn Files, path: &Utf8Path) -> HostResult<Option<String>> {
     let mut sum = Sum(D::new());
     let found = files.stream(path, &mut sum).await?;
-    Ok(found.then(|| format!("{:x}", sum.0.finalize())))
+    Ok(found.then(|| hex::encode(sum.0.finalize())))
 }

@@ -69,7 +69,7 @@ impl TryFrom<RawSettings> for Replacement {
                     .to_owned()
             })
         };
-        path("command", raw.command.first().map(String::as_str).unwrap_or_default())?;
+        path("command", raw.command.first().map_or_default(String::as_str))?;
         Ok(Self {
             store: path("store", &raw.store)?,
             keeps: raw.keeps.iter().map(|kept| path("keeps", kept)).collect::<Result<_, _>>()?,
@@ -129,7 +129,7 @@ impl Replacement {
     /// found.
     pub async fn refusal(&self, host: &Host) -> HostResult<Option<String>> {
         let (files, store, command) = (&host.files, self.store(&host.layout), self.argv(&host.layout));
-        let program = Utf8Path::new(command.first().map(String::as_str).unwrap_or_default());
+        let program = Utf8Path::new(command.first().map_or_default(String::as_str));
         if !files.exists(program).await? {
             return Ok(Some(format!(
                 "the program {program} is missing. Note: The agent runs it to replace the operating system. \

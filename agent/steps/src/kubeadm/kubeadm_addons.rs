@@ -141,7 +141,7 @@ pub(crate) async fn during_kubeadm<T>(
                 let now = now.map(without_generated_fields);
                 // kubeadm writes a ConfigMap just before its workload. A look in between would take that
                 // for an edit, so kubeadm's own change of the ConfigMap causes none.
-                let edited = config_map.as_ref().map(edited_by_others).unwrap_or_default();
+                let edited = config_map.as_ref().map_or_default(edited_by_others);
                 let has_changed = now != *workload || (!edited.is_empty() && edited != *edits);
                 if has_changed
                     && look(cx, backup, std::slice::from_ref(addon), Kubeadm::Installs(version)).await.is_ok()

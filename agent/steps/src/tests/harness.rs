@@ -57,7 +57,7 @@ impl Log {
     }
 
     pub(super) fn spent(&self, on: TimeSpent) -> Duration {
-        self.spent.lock().unwrap().get(&on).map(TimeRanges::total).unwrap_or_default()
+        self.spent.lock().unwrap().get(&on).map_or_default(TimeRanges::total)
     }
 }
 

@@ -259,7 +259,7 @@ pub fn agent_report(facts: &v1::NodeFacts, connected: bool) -> AgentReport {
         control_plane_version: facts.control_plane_version.parse().ok(),
         controllers_version: facts.controllers_version.parse().ok(),
         offered: facts.offered_versions.iter().filter_map(|text| text.parse().ok()).collect(),
-        packages: facts.packages.clone().map(Into::into).unwrap_or_default(),
+        packages: facts.packages.clone().map_or_default(Into::into),
         errors: facts.errors.clone(),
         obstacles: fact_unless_unread(
             &facts.obstacles_unread,

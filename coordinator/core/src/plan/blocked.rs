@@ -25,7 +25,7 @@ use crate::plan::situation::{Candidate, Situation};
 pub fn on_blocked(policy: &Policy, pool: Option<OnBlocked>, node: &Candidate<'_>) -> OnBlocked {
     let named = policy.workers.nodes.iter().find(|named| named.name == node.name.as_str());
     if node.control_plane() {
-        return named.map(|named| named.on_blocked).unwrap_or_default();
+        return named.map_or_default(|named| named.on_blocked);
     }
     let annotated = || annotation(node).and_then(|value| value.parse().ok());
     named.map(|named| named.on_blocked).or_else(annotated).or(pool).unwrap_or(policy.on_blocked)

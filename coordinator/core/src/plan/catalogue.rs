@@ -95,7 +95,7 @@ pub struct ChecksumError {
 impl Checksum {
     /// Computes the checksum of a file's content.
     pub fn of(content: &[u8]) -> Self {
-        Self(format!("{:x}", Sha256::digest(content)))
+        Self(hex::encode(Sha256::digest(content)))
     }
 }
 

@@ -155,7 +155,7 @@ pub(super) fn planned_node(
     prepare: Vec<Step>,
     steps: Vec<Step>,
 ) -> PlannedNode {
-    let packages = agent.map(|agent| agent.packages.clone()).unwrap_or_default();
+    let packages = agent.map_or_default(|agent| agent.packages.clone());
     let steps = if packages.split_by_minor { with_switched_repository(steps, version) } else { steps };
     PlannedNode { name: name.clone(), role, prepare, steps, place: None, packages }
 }

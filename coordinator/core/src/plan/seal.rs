@@ -44,7 +44,7 @@ pub(crate) fn seal(
     };
     let content = Content { from_version, to_version, nodes: &nodes, policy, pools: &pools };
     let json = serde_json::to_vec(&content).map_err(|error| unreadable(error.to_string()))?;
-    let hash = format!("{:x}", Sha256::digest(json));
+    let hash = hex::encode(Sha256::digest(json));
     let id = PlanId::of_hash(&hash).map_err(|error| unreadable(error.to_string()))?;
     Ok(Plan { id, hash, from_version, to_version, nodes, policy: policy.clone(), pools })
 }

@@ -101,7 +101,7 @@ impl AlertFilter {
 
     /// Whether this alert delays the rollout.
     fn counts(&self, alert: &Alert) -> bool {
-        let label = |name: &str| alert.labels.get(name).map(String::as_str).unwrap_or_default();
+        let label = |name: &str| alert.labels.get(name).map_or_default(String::as_str);
         label("severity") != SEVERITY_NONE
             && label("component") != LIFTLOCK_COMPONENT
             && !self.ignore.iter().any(|name| name == label("alertname"))

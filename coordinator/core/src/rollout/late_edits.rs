@@ -38,7 +38,7 @@ impl Rollout {
                 for (path, file) in &mut files {
                     let before = before.get(path);
                     if !file.lost_since(before).is_empty() {
-                        let lost = before.map(|before| before.lost.clone()).unwrap_or_default();
+                        let lost = before.map_or_default(|before| before.lost.clone());
                         *file = RewrittenFile { sha256: String::new(), lost };
                     }
                 }

@@ -193,7 +193,7 @@ impl Stop {
 impl NodeSummary {
     fn of(node: &PlannedNode) -> Self {
         let json = serde_json::to_vec(node).unwrap_or_default();
-        let mut seal = format!("{:x}", Sha256::digest(json));
+        let mut seal = hex::encode(Sha256::digest(json));
         seal.truncate(SEAL);
         Self { name: node.name.clone(), role: node.role, part: node.part(), seal }
     }

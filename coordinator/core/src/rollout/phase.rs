@@ -110,7 +110,7 @@ impl Rollout {
     fn halt_for_mixed_versions(&self) -> Option<Phase> {
         let back = self.not_quarantined(&[Kind::RolledBack]).next();
         let Some((back, _)) = back else { return self.raised_but_for_some() };
-        let because = self.answered.as_ref().map(|failure| format!(". Cause: {failure}")).unwrap_or_default();
+        let because = self.answered.as_ref().map_or_default(|failure| format!(". Cause: {failure}"));
         let reason =
             format!("{} was rolled back, but other nodes run {}{because}", back.name, self.plan.to_version);
         Some(Phase::Halted { reason })

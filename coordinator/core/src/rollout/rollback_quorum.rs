@@ -83,8 +83,7 @@ impl Hold {
         if silent.contains(&node.as_str()) || healthy.saturating_sub(1) > members / 2 {
             return None;
         }
-        let silent =
-            listed_if_any(silent).map(|silent| format!(" (no answer from {silent})")).unwrap_or_default();
+        let silent = listed_if_any(silent).map_or_default(|silent| format!(" (no answer from {silent})"));
         Some(Self::Quorum {
             node,
             found: format!("only {healthy} of {members} etcd members are healthy{silent}"),

@@ -223,7 +223,7 @@ impl Drain<'_> {
         let due = had.min(workload.replicas.wanted.unwrap_or(live));
         let due = due.saturating_sub(count(self.released_by_others(workload).iter()));
         let refused = Some(workload.replicas.cannot_create.as_str()).filter(|why| !why.is_empty());
-        let cause = workload.hindrance().or(refused).map(|why| format!(" ({why})")).unwrap_or_default();
+        let cause = workload.hindrance().or(refused).map_or_default(|why| format!(" ({why})"));
         (ready < due).then(|| format!("{name} has {ready} of {}{cause}", counted(due, "ready pod")))
     }
 }

@@ -189,7 +189,7 @@ impl Zone {
 
     /// Formats `moment` in this time zone: `Sat 2026-11-28 22:00 Europe/Berlin`.
     pub fn format_time(&self, moment: Timestamp) -> String {
-        format!("{} {}", moment.to_zoned(self.0.clone()).strftime("%a %Y-%m-%d %H:%M"), self.name())
+        format!("{} {}", moment.to_zoned_datetime(self.0.clone()).strftime("%a %Y-%m-%d %H:%M"), self.name())
     }
 }
 
@@ -236,7 +236,7 @@ impl Opening {
 pub fn openings(windows: &[Window], now: Timestamp) -> Vec<Opening> {
     let mut all: Vec<Opening> = Vec::new();
     for window in windows {
-        let today = now.to_zoned(window.time_zone.0.clone()).datetime();
+        let today = now.to_zoned_datetime(window.time_zone.0.clone()).datetime();
         // Start with yesterday, because a maintenance window that opened then may still be open.
         let days = (-1..=DAYS_AHEAD).filter_map(|ahead| today.checked_add(Span::new().days(ahead)).ok());
         all.extend(days.filter_map(|day| window.opening_on(day)).filter(|opening| opening.closes > now));

@@ -111,7 +111,7 @@ impl InstantCluster {
             let messages: Vec<(&'static str, ToAgent)> = NODES
                 .iter()
                 .flat_map(|node| {
-                    let received = self.agents.get_mut(node).map(Agent::received).unwrap_or_default();
+                    let received = self.agents.get_mut(node).map_or_default(Agent::received);
                     received.into_iter().map(|message| (*node, message))
                 })
                 .collect();

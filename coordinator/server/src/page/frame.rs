@@ -1,6 +1,6 @@
 //! Builds complete HTML documents from the content of a page, with the header and the navigation.
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::access::Visitor;
 use liftlock_view::html::text::prose;
@@ -29,7 +29,7 @@ pub(crate) struct Page {
     /// page says that the upgrade will continue later.
     pub(crate) upgrades: bool,
     /// The content of the page, without its header.
-    pub(crate) content: Markup,
+    pub(crate) content: Html,
 }
 
 impl Page {
@@ -68,7 +68,7 @@ impl Page {
 }
 
 /// Renders a page that needs no sign-in. The page shows `heading` above `content`.
-pub(crate) fn public(heading: &str, content: &Markup) -> String {
+pub(crate) fn public(heading: &str, content: &Html) -> String {
     let body = html! {
         main {
             h1 { (heading) }
@@ -78,7 +78,7 @@ pub(crate) fn public(heading: &str, content: &Markup) -> String {
     document(heading, &body).into_string()
 }
 
-fn document(title: &str, body: &Markup) -> Markup {
+fn document(title: &str, body: &Html) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {

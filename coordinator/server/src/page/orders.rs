@@ -54,7 +54,7 @@ fn preview(order: &Order, now: &RolloutView, after: v1::Rollout) -> Result<(Stri
         }
         Order::Rollback(node) | Order::RollbackDespiteOutage(node) => Asked::Rollback(RollbackRequest {
             accept_api_outage: matches!(order, Order::RollbackDespiteOutage(_)),
-            node: node.as_ref().map(ToString::to_string).unwrap_or_default(),
+            node: node.as_ref().map_or_default(ToString::to_string),
         }),
     };
     let after = Preview::try_from(after).map_err(|error| KeeperError::Invalid(error.to_string()))?;
@@ -114,7 +114,7 @@ pub(super) async fn ask(
     let (plan, (question, text)) = blocking(move || {
         peer.require(site.keeper.rights_for_rollout()).map_err(KeeperError::Denied)?;
         let after = site.keeper.preview(&order)?;
-        let plan = after.plan.as_ref().map(|plan| plan.id.clone()).unwrap_or_default();
+        let plan = after.plan.as_ref().map_or_default(|plan| plan.id.clone());
         Ok::<_, KeeperError>((plan, preview(&order, &site.keeper.rollout(None)?.into(), after)?))
     })
     .await?;

@@ -23,7 +23,7 @@ use liftlock_proto::v1;
 use liftlock_view::forecast::ForecastView;
 use liftlock_view::history::{HistoryEventView, HistoryView};
 use liftlock_view::paint::Paint;
-use maud::{Markup, html};
+use maud::html;
 use serde::Deserialize;
 
 use super::access::Visitor;
@@ -219,7 +219,7 @@ fn events_of(history: Vec<(u64, HistoryRecord)>) -> Vec<HistoryEventView> {
 }
 
 /// Renders a static page. The script in the browser does not update such a page.
-pub(super) fn static_page(visitor: &Visitor, title: &str, content: Markup) -> Html<String> {
+pub(super) fn static_page(visitor: &Visitor, title: &str, content: maud::Html) -> Html<String> {
     Html(frame::Page { title: title.to_owned(), live: false, upgrades: false, content }.document(visitor))
 }
 

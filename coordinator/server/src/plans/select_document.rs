@@ -45,5 +45,5 @@ pub(super) fn only_one(folder: &Path, found: &[Found]) -> Result<Wanted, String>
 
 /// SHA-256 of a document's content, in lower-case hexadecimal.
 pub(super) fn hash(document: &UpgradePlan) -> serde_json::Result<String> {
-    Ok(format!("{:x}", Sha256::digest(serde_json::to_vec(document)?)))
+    Ok(hex::encode(Sha256::digest(serde_json::to_vec(document)?)))
 }

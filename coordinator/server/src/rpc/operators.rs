@@ -324,7 +324,7 @@ impl OperatorService for Operators {
         let scope = Scope::parse(&asked.scope).map_err(Status::invalid_argument)?;
         // To create a token for another operator, the caller must have every right that the token
         // grants.
-        let passed_on = Some(scope.rights()).filter(|_| asked.subject() == v1::Subject::Operator);
+        let passed_on = (asked.subject() == v1::Subject::Operator).then(|| scope.rights());
         let operator =
             operator(&self.keeper, &request, passed_on.into_iter().flatten().chain([Right::Tokens]))?;
         let subject = Subject::requested(asked.subject(), &asked.name).map_err(Status::invalid_argument)?;
@@ -373,7 +373,7 @@ impl OperatorService for Operators {
     ) -> Result<Response<v1::RegisterKeyResponse>, Status> {
         let asked = request.get_ref();
         let scope = Scope::parse(&asked.scope).map_err(Status::invalid_argument)?;
-        let passed_on = Some(scope.rights()).filter(|_| asked.subject() == v1::Subject::Operator);
+        let passed_on = (asked.subject() == v1::Subject::Operator).then(|| scope.rights());
         let peer = caller(&self.keeper, &request, &[Role::Operator])?;
         peer.require(passed_on.into_iter().flatten().chain([Right::Tokens]))
             .map_err(Status::permission_denied)?;

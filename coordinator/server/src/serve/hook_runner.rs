@@ -202,7 +202,7 @@ impl HookTarget {
                             .to_owned(),
                     );
                 }
-                let program = argv.first().map(String::as_str).unwrap_or_default();
+                let program = argv.first().map_or_default(String::as_str);
                 if !Path::new(program).is_absolute() {
                     return Err(format!(
                         "`command` must start with the absolute path of a program, not {program:?}. \

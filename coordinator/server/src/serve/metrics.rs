@@ -126,7 +126,7 @@ fn of_needs(metrics: &mut Metrics, Needs { patch, nodes }: &Needs) {
             .filter(|(_, facts)| facts.reboot_unread.is_empty())
             .map(|(node, facts)| (node, truth(facts.needs_reboot))),
     );
-    let version = patch.map(|version| version.to_string()).unwrap_or_default();
+    let version = patch.map_or_default(|version| version.to_string());
     metrics.gauge(
         "liftlock_patch_release_available",
         "Whether every node can install a newer approved release of the cluster's minor. The label gives \
@@ -147,7 +147,7 @@ fn of_rollout(metrics: &mut Metrics, rollout: Option<&RolloutView>, last_end_ms:
     let ended = last_end_ms.map(|ms| (Labels::new(), seconds(ms)));
     metrics.gauge("liftlock_rollout_end_timestamp_seconds", "When the last rollout ended", ended);
     let mut nodes: BTreeMap<String, usize> = BTreeMap::new();
-    for node in rollout.map(|rollout| rollout.nodes.as_slice()).unwrap_or_default() {
+    for node in rollout.map_or_default(|rollout| rollout.nodes.as_slice()) {
         *nodes.entry(node.phase.name()).or_default() += 1;
     }
     let nodes = nodes.iter().map(|(state, count)| (with("state", state), number(*count)));

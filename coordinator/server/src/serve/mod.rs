@@ -219,9 +219,7 @@ impl Coordinator {
     /// Opens the port, loads the store, and reads the certificates. Creates the certificates if they
     /// do not exist yet.
     async fn with(settings: Settings, database: Database) -> Result<Self, ServeError> {
-        // Ignore the error: it only means that this process has already installed this crypto
-        // provider.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        liftlock_proto::crypto::install();
         let (listener, bound) = listen(settings.listen).await?;
         let shelf =
             database.shared().map_or_else(|| Shelf::Folder(settings.state_dir.join("notify")), Shelf::Etcd);

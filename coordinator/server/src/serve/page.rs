@@ -19,6 +19,7 @@ use liftlock_identity::clock::SystemClock;
 use liftlock_identity::files;
 use liftlock_keeper::Keeper;
 use liftlock_proto::causes::causes;
+use liftlock_proto::crypto;
 use liftlock_trust::pinned::certificate_sha256;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject as _;
@@ -161,7 +162,9 @@ impl CertificateFiles {
     fn read(&self) -> Result<ServerConfig, String> {
         let key = PrivateKeyDer::from_pem_slice(text(&self.key)?.as_bytes());
         let key = key.map_err(|error| invalid(&self.key, &error))?;
-        let config = ServerConfig::builder().with_no_client_auth().with_single_cert(self.chain()?, key);
+        let chain = self.chain()?;
+        let config =
+            crypto::server().and_then(|config| config.with_no_client_auth().with_single_cert(chain, key));
         config.map_err(|error| invalid(&self.certificate, &error))
     }
 
@@ -235,7 +238,7 @@ impl OpenedPage {
             let Some(files) = checked else { return Ok(String::new()) };
             files.read()?;
             let chain = files.chain()?;
-            Ok(chain.first().filter(|_| is_own).map(|own| certificate_sha256(own)).unwrap_or_default())
+            Ok(chain.first().filter(|_| is_own).map_or_default(|own| certificate_sha256(own)))
         });
         let certificate_sha256 = certificate_sha256.await.map_err(PageError::Certificate)?;
         let address = Address { bound, encrypted: files.is_some(), url, certificate_sha256 };

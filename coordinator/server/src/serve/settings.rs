@@ -489,7 +489,7 @@ mod tests {
     #[test]
     fn catalogue_url_requires_https_and_a_checksum() {
         let given = |catalogue: &str, sha256: Option<&str>| {
-            let sha256 = sha256.map(|hex| format!("catalogue-sha256 = \"{hex}\"\n")).unwrap_or_default();
+            let sha256 = sha256.map_or_default(|hex| format!("catalogue-sha256 = \"{hex}\"\n"));
             settings(&format!("catalogue = \"{catalogue}\"\n{sha256}"), ServeOptions::default())
         };
         let url = "https://lists.example/catalogue.toml";

@@ -4,7 +4,6 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
@@ -32,10 +31,10 @@ pub(crate) async fn http(mut answer: impl FnMut(&str) -> String + Send + 'static
 /// Starts a server with TLS on a free port. Returns its URL, without a path, and its self-signed
 /// certificate in PEM format.
 pub(crate) async fn https(mut answer: impl FnMut(&str) -> String + Send + 'static) -> (String, String) {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    liftlock_proto::crypto::install();
     let own = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
     let key = own.signing_key.serialize_der().try_into().unwrap();
-    let config = ServerConfig::builder().with_no_client_auth();
+    let config = liftlock_proto::crypto::server().unwrap().with_no_client_auth();
     let config = config.with_single_cert(vec![own.cert.der().clone()], key).unwrap();
     let acceptor = TlsAcceptor::from(Arc::new(config));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

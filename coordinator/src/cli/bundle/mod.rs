@@ -102,7 +102,7 @@ async fn ask_everyone(
     let gates = client.list_gates(ListGatesRequest::default()).await;
     add::<_, GatesView>("gates.json", "the output of `liftlock gates`", gates, archive)?;
     let nodes = client.list_nodes(ListNodesRequest::default()).await;
-    let entries = nodes.as_ref().map(|nodes| nodes.get_ref().nodes.clone()).unwrap_or_default();
+    let entries = nodes.as_ref().map_or_default(|nodes| nodes.get_ref().nodes.clone());
     add::<_, NodesView>("nodes.json", "the output of `liftlock nodes`", nodes, archive)?;
     archive.json("versions.json", "the versions of Liftlock", &versions(version, &entries))?;
     nodes::add(&client, entries, archive).await

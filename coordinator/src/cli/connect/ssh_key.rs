@@ -94,10 +94,6 @@ impl ConnectOptions {
                 error => error.into(),
             })?;
         let identity = Identity { key_pem, certificate_pem: answer.certificate_pem, ca_pem: answer.ca_pem };
-        Ok(LoadedIdentity {
-            folder: self.folder().map(Into::into).unwrap_or_default(),
-            identity,
-            coordinator,
-        })
+        Ok(LoadedIdentity { folder: self.folder().map_or_default(Into::into), identity, coordinator })
     }
 }

@@ -119,7 +119,7 @@ async fn choose(yes: bool) -> Result<String, CliError> {
                 .to_owned(),
         ));
     }
-    let shown = usual.as_ref().map(|usual| format!(" [{usual}]")).unwrap_or_default();
+    let shown = usual.as_ref().map_or_default(|usual| format!(" [{usual}]"));
     let question = format!("DNS name or IP address at which the agents reach this machine{shown}: ");
     let answer = ask(question).await?;
     match usual {

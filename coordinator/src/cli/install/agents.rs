@@ -42,7 +42,7 @@ impl<'a> Work<'a> {
         let state = &machine.state;
         let package = (!state.has_agent).then(|| packages.file(PACKAGE, state)).transpose()?;
         let keys = keys.edit(&state.configuration, state.enrolled.is_none())?;
-        Ok(Self { node, machine, package, keys: keys.map(|edit| edit.changes).unwrap_or_default() })
+        Ok(Self { node, machine, package, keys: keys.map_or_default(|edit| edit.changes) })
     }
 
     /// An agent whose certificate was revoked stays out. Only `uninstall` lets it start anew.

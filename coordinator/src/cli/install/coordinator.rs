@@ -90,7 +90,7 @@ impl<'a> Coordinator<'a> {
         }
         site.control_planes().next().map(Self::On).ok_or_else(|| {
             let first = site.nodes.iter().find_map(|node| node.machine.as_ref().err());
-            let cause = first.map(|why| format!(". Cause: {why}")).unwrap_or_default();
+            let cause = first.map_or_default(|why| format!(". Cause: {why}"));
             CliError::Failed(format!("there is no control plane that could run the coordinator{cause}"))
         })
     }

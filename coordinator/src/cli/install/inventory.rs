@@ -160,7 +160,7 @@ impl Inventory {
                 .find_map(|all| keys.iter().find_map(|key| all.get(*key)))?;
             Some(value.as_str().map_or_else(|| value.to_string(), str::to_owned))
         };
-        let user = get(&["ansible_user", "ansible_ssh_user"]).map(|user| user + "@").unwrap_or_default();
+        let user = get(&["ansible_user", "ansible_ssh_user"]).map_or_default(|user| user + "@");
         let address = get(&["ansible_host", "ansible_ssh_host"]).unwrap_or_else(|| name.to_owned());
         let host = match get(&["ansible_port", "ansible_ssh_port"]) {
             Some(port) if address.contains(':') => format!("{user}[{address}]:{port}"),

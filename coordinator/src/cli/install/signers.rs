@@ -47,9 +47,7 @@ pub(super) struct Edit {
 }
 
 fn fingerprint(key: &str) -> String {
-    PublicKey::from_openssh(key.trim())
-        .map(|key| key.fingerprint(HashAlg::Sha256).to_string())
-        .unwrap_or_default()
+    PublicKey::from_openssh(key.trim()).map_or_default(|key| key.fingerprint(HashAlg::Sha256).to_string())
 }
 
 fn signing(text: &str) -> Result<Option<Signing>, String> {
@@ -78,7 +76,7 @@ impl Wanted {
     pub(super) fn edit(&self, configuration: &[u8], is_new: bool) -> Result<Option<Edit>, String> {
         let text = text_file::decode(configuration).map_err(|error| error.to_string())?;
         let mut edit = Edit { text: text.into_owned(), changes: Vec::new() };
-        let inherited = Some(&self.inherited).filter(|_| is_new && !self.inherited.keys.is_empty());
+        let inherited = (is_new && !self.inherited.keys.is_empty()).then_some(&self.inherited);
         let added = inherited.into_iter().flat_map(|signers| &signers.keys).chain(&self.added);
         for key in added.filter(|key| !self.removed.contains(&fingerprint(key))) {
             edit.add(key, inherited.and_then(|signers| signers.required))?;
@@ -110,7 +108,7 @@ impl Edit {
                 self.text.insert_str(keys.span().start + 1, &format!("\n  {entry},"));
             }
             None => {
-                let required = required.map(|count| format!("required = {count}\n")).unwrap_or_default();
+                let required = required.map_or_default(|count| format!("required = {count}\n"));
                 self.text = format!("{}\n[signing]\nkeys = [\n  {entry},\n]\n{required}", self.text);
             }
         }

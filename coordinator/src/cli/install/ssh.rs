@@ -119,7 +119,7 @@ impl Ssh {
         let batch = if asks { "BatchMode=no" } else { "BatchMode=yes" };
         let options = ["-T", "-o", batch, "-o", "ConnectTimeout=15", "-o", "ServerAliveInterval=15"];
         let arguments = [&options[..], &self.login(host), &[&command]].concat();
-        let password = password.map(|password| format!("{password}\n")).unwrap_or_default();
+        let password = password.map_or_default(|password| format!("{password}\n"));
         let ended = timeout(LIMIT, ssh(&arguments, &[password.as_bytes(), input])).await;
         let ended = ended.map_err(|_| format!("{host} has not answered within {} s", LIMIT.as_secs()))?;
         ended.map_err(|error| match error.kind() {
@@ -170,8 +170,7 @@ impl Ssh {
     /// What the operator's configuration of `ssh` says about a host.
     pub(super) async fn route(&self, host: &str) -> Route {
         let output = ssh(&[&["-G"][..], &self.login(host)].concat(), &[]).await;
-        let text =
-            output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
+        let text = output.map_or_default(|output| String::from_utf8_lossy(&output.stdout).into_owned());
         let value = |key: &str| text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' '));
         let (_, bare, _) = parts(host);
         let address = value("hostname").unwrap_or(bare).to_owned();

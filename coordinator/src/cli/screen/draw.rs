@@ -258,7 +258,7 @@ fn most_urgent(rollout: &RolloutView, selected: usize, count: usize) -> BTreeSet
 /// than `room` lines.
 fn failure(model: &Model, paint: Paint, room: usize) -> Vec<Line<'static>> {
     let failure = model.focus().and_then(|node| node.failure_line(paint));
-    let mut shown = failure.map(|failure| lines(&failure, paint.columns())).unwrap_or_default();
+    let mut shown = failure.map_or_default(|failure| lines(&failure, paint.columns()));
     if !shown.is_empty() && shown.len() < room {
         shown.insert(0, Line::default());
     }

@@ -20,7 +20,7 @@ impl View for CheckView {
             (Tone::Notice, "Accepted", self.findings("accepted", paint)),
             (Tone::Notice, "Could not be seen", self.unseen(paint)),
             (Tone::Notice, "Warnings", self.compatibility.warnings.clone()),
-            (Tone::Notice, "During the drains", self.drains().map(ForecastView::effects).unwrap_or_default()),
+            (Tone::Notice, "During the drains", self.drains().map_or_default(ForecastView::effects)),
         ];
         text.extend(sections.map(|(tone, heading, lines)| once::section(tone, heading, &lines, paint)));
         text += &self.compatibility.table(self.has_details, paint);

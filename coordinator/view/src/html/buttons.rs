@@ -1,7 +1,7 @@
 //! The links to the web page's actions.
 
 use liftlock_proto::v1;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::text::prose;
 use crate::rollout::RolloutView;
@@ -11,7 +11,7 @@ const RETRIES: usize = 3;
 
 /// The buttons that retry a node, and that pause, resume or end the upgrade. A button is shown only
 /// if the coordinator would accept its command now. The way forward comes first.
-pub(crate) fn links(rollout: &RolloutView) -> Markup {
+pub(crate) fn links(rollout: &RolloutView) -> Html {
     let v1::AcceptedOrders { pause, resume, abort, .. } = rollout.accepted;
     let can_retry = rollout.retry_test();
     let retries: Vec<_> = rollout.nodes.iter().filter(|node| can_retry(node)).take(RETRIES).collect();
@@ -33,7 +33,7 @@ pub(crate) fn links(rollout: &RolloutView) -> Markup {
 }
 
 /// The button that retries a node.
-pub(crate) fn retry_link(node: &str) -> Markup {
+pub(crate) fn retry_link(node: &str) -> Html {
     html! {
         a.button id={ "retry-" (node) } href={ "/orders/retry?node=" (node) } { "Retry " (prose(node)) }
     }

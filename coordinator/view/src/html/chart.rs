@@ -7,7 +7,7 @@ use crate::history::HistoryEventView;
 use crate::paint::Tone;
 use crate::time::format_duration;
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::text::{class, moment, prose, time_of_day};
 
@@ -77,7 +77,7 @@ impl Chart {
 
     /// Renders one row of the chart for each of `nodes` that has had a lease. A visitor can expand
     /// a row to see the node's steps.
-    pub(crate) fn rows<'a>(&self, nodes: impl Iterator<Item = &'a str>) -> Markup {
+    pub(crate) fn rows<'a>(&self, nodes: impl Iterator<Item = &'a str>) -> Html {
         let mut by_node: BTreeMap<&str, Vec<&Lease>> = BTreeMap::new();
         for lease in self.leases.values() {
             by_node.entry(&lease.node).or_default().push(lease);
@@ -92,7 +92,7 @@ impl Chart {
         }
     }
 
-    fn row(&self, leases: &[&Lease]) -> Markup {
+    fn row(&self, leases: &[&Lease]) -> Html {
         let name = leases.first().map_or("", |lease| lease.node.as_str());
         let took: f64 = leases.iter().map(|lease| lease.bar.seconds(self.scale.to)).sum();
         html! {
@@ -110,7 +110,7 @@ impl Chart {
     }
 
     /// The steps of a node's leases, each with its duration.
-    pub(crate) fn steps_of(&self, node: &str) -> Markup {
+    pub(crate) fn steps_of(&self, node: &str) -> Html {
         html! {
             @for lease in self.leases.values().filter(|lease| lease.node == node) {
                 (self.steps(lease))
@@ -120,7 +120,7 @@ impl Chart {
 
     /// Renders a table with the steps of a lease and a bar for each step. The time axis covers only
     /// this lease, because most steps are too short to be visible on the axis of the whole upgrade.
-    fn steps(&self, lease: &Lease) -> Markup {
+    fn steps(&self, lease: &Lease) -> Html {
         let scale = Scale { from: lease.bar.from, to: lease.bar.to.unwrap_or(self.scale.to) };
         html! {
             table {
@@ -150,7 +150,7 @@ impl Chart {
 impl Scale {
     /// Draws bars on this time axis. The bars are hidden from screen readers, because the page also
     /// shows the same times as text.
-    fn bars<'a>(self, bars: impl Iterator<Item = &'a Bar>) -> Markup {
+    fn bars<'a>(self, bars: impl Iterator<Item = &'a Bar>) -> Html {
         html! {
             svg.bars aria-hidden="true" {
                 @for bar in bars {

@@ -1,12 +1,12 @@
 //! The history as HTML.
 
 use crate::history::HistoryEventView;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::text::{moment, prose};
 
 /// A list of events.
-pub fn list<'a>(events: impl Iterator<Item = &'a HistoryEventView>) -> Markup {
+pub fn list<'a>(events: impl Iterator<Item = &'a HistoryEventView>) -> Html {
     html! {
         ul.events {
             @for event in events {
@@ -32,7 +32,7 @@ const FOLDED: usize = 40;
 
 /// A list of at most `most` entries, newest first. Routine events in a row share one folded entry.
 /// `events` has the oldest first.
-pub fn folded(events: &[HistoryEventView], most: usize) -> Markup {
+pub fn folded(events: &[HistoryEventView], most: usize) -> Html {
     let is_routine = |event: &HistoryEventView| ROUTINE.contains(&event.kind.as_str());
     html! {
         ul.events {
@@ -53,7 +53,7 @@ pub fn folded(events: &[HistoryEventView], most: usize) -> Markup {
 
 /// Renders a list of events that may belong to different plans. If an event belongs to a plan, the
 /// list shows the plan's id as a link to its upgrade.
-pub fn list_with_plans(events: &[HistoryEventView]) -> Markup {
+pub fn list_with_plans(events: &[HistoryEventView]) -> Html {
     html! {
         ul.events {
             @for event in events {
@@ -68,7 +68,7 @@ pub fn list_with_plans(events: &[HistoryEventView]) -> Markup {
     }
 }
 
-fn line(event: &HistoryEventView) -> Markup {
+fn line(event: &HistoryEventView) -> Html {
     html! {
         @if let Some(time) = event.time {
             (moment(time)) " "

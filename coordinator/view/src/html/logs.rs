@@ -1,6 +1,6 @@
 //! The output of a node's commands as HTML.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::text::{class, output};
 use super::upgrade::Medium;
@@ -14,7 +14,7 @@ pub const SHOWN: usize = 64 * 1024;
 
 /// Renders the commands that were run on a node, newest first. Also shows the output of each
 /// command, if `view` contains it.
-pub fn commands(view: &LogsView, medium: Medium) -> Markup {
+pub fn commands(view: &LogsView, medium: Medium) -> Html {
     html! {
         @if view.commands.is_empty() {
             p { "No step has run a command on this node yet." }
@@ -31,7 +31,7 @@ pub fn commands(view: &LogsView, medium: Medium) -> Markup {
     }
 }
 
-fn with_output(command: &CommandView, text: &str, medium: Medium) -> Markup {
+fn with_output(command: &CommandView, text: &str, medium: Medium) -> Html {
     let shown = if medium.is_page() { last_lines(text, SHOWN) } else { text };
     let tone = if command.failed { Tone::Bad } else { Tone::Plain };
     html! {

@@ -4,7 +4,7 @@
 use crate::Named as _;
 use crate::logs::LogsView;
 use crate::time::format_duration;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::chart::Chart;
 use super::logs;
@@ -12,7 +12,7 @@ use super::text::{class, prose};
 use super::upgrade::{Medium, Upgrade};
 
 /// The page of a node. `upgrade` is the newest upgrade, if there is one.
-pub fn markup(upgrade: Option<&Upgrade>, name: &str, logs: &Result<LogsView, String>) -> Markup {
+pub fn markup(upgrade: Option<&Upgrade>, name: &str, logs: &Result<LogsView, String>) -> Html {
     let found = upgrade.and_then(|upgrade| {
         let node = upgrade.rollout.nodes.iter().find(|node| node.name == name)?;
         Some((upgrade, node))

@@ -3,7 +3,7 @@
 use crate::View as _;
 use crate::paint::Paint;
 use crate::plan::PlanView;
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::STYLE;
 use super::text::{moment, output, prose};
@@ -23,7 +23,7 @@ pub fn document(upgrade: &Upgrade, plan: &PlanView) -> String {
 
 /// Renders the section "What was changed" of a report. It shows the agents' remarks about settings
 /// and files, and the commands of each step.
-fn changes(upgrade: &Upgrade, plan: &PlanView) -> Markup {
+fn changes(upgrade: &Upgrade, plan: &PlanView) -> Html {
     let notes: Vec<&str> = upgrade
         .events
         .iter()
@@ -53,7 +53,7 @@ fn changes(upgrade: &Upgrade, plan: &PlanView) -> Markup {
 const REPORT_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'";
 
 /// Renders a report as one self-contained HTML file without scripts.
-fn framed(title: &str, content: &Markup) -> String {
+fn framed(title: &str, content: &Html) -> String {
     let markup = html! {
         (DOCTYPE)
         html lang="en" {
@@ -62,7 +62,7 @@ fn framed(title: &str, content: &Markup) -> String {
                 meta http-equiv="Content-Security-Policy" content=(REPORT_POLICY);
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 title { (title) }
-                style { (PreEscaped(STYLE)) }
+                style { (Html::from_already_escaped_const(STYLE)) }
             }
             body { main { (content) } }
         }

@@ -9,12 +9,12 @@ use crate::time::format_timestamp;
 use jiff::Timestamp;
 use liftlock_proto::message;
 use liftlock_proto::printable;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// Converts a text to HTML and keeps its line breaks. Each part that is enclosed in backticks
 /// becomes a `<code>` element.
 /// Each labelled part of a [`message`] starts a line.
-pub fn prose(text: &str) -> Markup {
+pub fn prose(text: &str) -> Html {
     let text = printable::escape_except(text, &["\n"]);
     let parts: Vec<&str> = text.split('`').collect();
     // If the last backquote is never closed, the text after it is not a command.
@@ -38,13 +38,13 @@ pub fn output(text: &str) -> Cow<'_, str> {
 }
 
 /// A time with its date, in UTC.
-pub fn moment(moment: Timestamp) -> Markup {
+pub fn moment(moment: Timestamp) -> Html {
     let text = format_timestamp(Some(moment));
     html! { time datetime=(text) { (text) } }
 }
 
 /// A time of day in UTC.
-pub fn time_of_day(moment: Timestamp) -> Markup {
+pub fn time_of_day(moment: Timestamp) -> Html {
     html! { time datetime=(format_timestamp(Some(moment))) { (moment.strftime("%H:%M:%S").to_string()) } }
 }
 

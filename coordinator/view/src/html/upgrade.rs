@@ -16,7 +16,7 @@ use liftlock_core::rollout::window::minutes;
 use liftlock_proto::last_error::last_error;
 use liftlock_proto::message;
 use liftlock_proto::v1::{NodePhase, RolloutPhase};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::buttons;
 use super::chart::Chart;
@@ -103,7 +103,7 @@ impl Upgrade {
     }
 
     /// Renders the whole upgrade as HTML. The most important part comes first.
-    pub fn markup(&self, medium: Medium) -> Markup {
+    pub fn markup(&self, medium: Medium) -> Html {
         // The page stays small, because a browser loads all of it again after every change.
         let nodes: Vec<&RolloutNodeView> = if medium.is_page() && self.rollout.is_large() {
             self.rollout.by_urgency().take(LONGEST_LIST).collect()
@@ -146,7 +146,7 @@ impl Upgrade {
 
     /// Renders the top section of the page. It says whether the upgrade makes progress and, if not,
     /// what an operator can do.
-    fn headline(&self, medium: Medium) -> Markup {
+    fn headline(&self, medium: Medium) -> Html {
         let rollout = &self.rollout;
         let standstill = rollout.standstill(self.now);
         let (state, tone) = self.state_and_tone(standstill.as_ref(), medium);
@@ -213,13 +213,13 @@ impl Upgrade {
     /// Returns advice for the operator if the upgrade makes no progress. For a halted upgrade, the
     /// advice lists all ways to continue or to end the upgrade.
     fn help(&self, standstill: &Standstill) -> Option<String> {
-        let advice = Some(self.rollout.advice()).filter(|_| self.rollout.phase == RolloutPhase::Halted);
+        let advice = (self.rollout.phase == RolloutPhase::Halted).then(|| self.rollout.advice());
         let is_given = |help: &String| !help.is_empty();
         advice.filter(is_given).or_else(|| Some(standstill.help.clone()).filter(is_given))
     }
 
     /// Renders additional notes about the upgrade, each with a label.
-    fn notes(&self) -> Markup {
+    fn notes(&self) -> Html {
         let RolloutView { reason, document, plans, taint, left_behind, warnings, .. } = &self.rollout;
         let standstill = self.rollout.standstill(self.now);
         // Do not show the reason again if it already appears in the headline or in a node's failure
@@ -259,7 +259,7 @@ impl Upgrade {
         }
     }
 
-    fn pools(&self) -> Markup {
+    fn pools(&self) -> Html {
         html! {
             table {
                 thead {
@@ -282,7 +282,7 @@ impl Upgrade {
         }
     }
 
-    fn table(&self, nodes: &[&RolloutNodeView], medium: Medium) -> Markup {
+    fn table(&self, nodes: &[&RolloutNodeView], medium: Medium) -> Html {
         html! {
             table {
                 thead {
@@ -299,7 +299,7 @@ impl Upgrade {
                             th scope="row" { (name(node, medium)) }
                             td { (self.node_state(node, medium)) }
                             td { (step(node)) }
-                            td { (node.lease_seconds(self.now).map(format_duration).unwrap_or_default()) }
+                            td { (node.lease_seconds(self.now).map_or_default(format_duration)) }
                         }
                     }
                 }
@@ -307,7 +307,7 @@ impl Upgrade {
         }
     }
 
-    fn node_state(&self, node: &RolloutNodeView, medium: Medium) -> Markup {
+    fn node_state(&self, node: &RolloutNodeView, medium: Medium) -> Html {
         html! {
             span class={ "badge " (class(node.tone())) } { (node.phase.shown()) }
             @if self.rollout.ended_at.is_none() && node.lacks_agent() {
@@ -319,7 +319,7 @@ impl Upgrade {
         }
     }
 
-    fn failure(&self, node: &RolloutNodeView, medium: Medium) -> Markup {
+    fn failure(&self, node: &RolloutNodeView, medium: Medium) -> Html {
         html! {
             section.failure aria-labelledby={ "failure-" (node.name) } {
                 h3 id={ "failure-" (node.name) } { "Failure of " (prose(&node.name)) }
@@ -344,7 +344,7 @@ fn capitalized(text: &str) -> String {
 }
 
 /// Renders the node's name. On the web page, the name links to the node's steps and their output.
-fn name(node: &RolloutNodeView, medium: Medium) -> Markup {
+fn name(node: &RolloutNodeView, medium: Medium) -> Html {
     html! {
         @if medium.is_page() {
             a id={ "node-" (node.name) } href={ "/nodes/" (node.name) } { (prose(&node.name)) }
@@ -356,7 +356,7 @@ fn name(node: &RolloutNodeView, medium: Medium) -> Markup {
 
 /// Shows the node's current step. While the node holds a lease, also shows the last line of command
 /// output.
-fn step(node: &RolloutNodeView) -> Markup {
+fn step(node: &RolloutNodeView) -> Html {
     let output = node.last_output.as_ref().filter(|_| node.phase == NodePhase::Leased);
     html! {
         (prose(&node.progress()))

@@ -15,7 +15,7 @@ const EVERY_DAY: &str = "days: [mon, tue, wed, thu, fri, sat, sun]";
 
 /// The time of day, in UTC.
 fn time(moment: Timestamp) -> String {
-    moment.to_zoned(TimeZone::UTC).strftime("%H:%M").to_string()
+    moment.to_zoned_datetime(TimeZone::UTC).strftime("%H:%M").to_string()
 }
 
 /// Returns the field `windows` of an `UpgradePlan` document, with one maintenance window of seven

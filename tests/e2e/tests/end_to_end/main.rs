@@ -1,7 +1,6 @@
 //! End-to-end tests: the real coordinator, agents and command line on stand-in clusters.
 
 #![expect(clippy::disallowed_methods, reason = "tests use files and processes directly")]
-#![expect(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, reason = "a test fails by panicking")]
 
 mod addons;
 mod backups;

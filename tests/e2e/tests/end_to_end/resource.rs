@@ -150,7 +150,8 @@ async fn maintenance_window_added_to_a_running_upgradeplan_takes_effect_at_once(
     let fleet = start().await;
     let fault = begin(&fleet).await;
     until(&fleet, "autumn", "Reconciling", "True", "Running").await;
-    let day = (Timestamp::now() + SignedDuration::from_hours(48)).to_zoned(TimeZone::UTC).strftime("%a");
+    let day =
+        (Timestamp::now() + SignedDuration::from_hours(48)).to_zoned_datetime(TimeZone::UTC).strftime("%a");
     let day = day.to_string().to_lowercase();
     let shut = format!(
         "policy: {ACCEPTS_OUTAGE}\n  windows: [{{days: [{day}], from: \"02:00\", to: \"06:00\", timeZone: UTC}}]"

@@ -4,7 +4,6 @@
 //! `cargo test --workspace --test stores -- --ignored --test-threads 3`.
 
 #![expect(clippy::disallowed_methods, reason = "tests use files and processes directly")]
-#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test fails by panicking")]
 
 mod contract;
 mod coordinators;

@@ -67,7 +67,6 @@ pub fn apply(before: Option<&Managed>, configuration: &Value, take_over: bool) -
 }
 
 /// Fills in an object's status, as controllers and the API server do.
-#[expect(clippy::indexing_slicing, reason = "a missing field is null, and only objects are stored")]
 pub fn settled(mut object: Value) -> Value {
     let replicas = object.pointer("/spec/replicas").and_then(Value::as_u64).unwrap_or(1);
     match object["kind"].as_str() {

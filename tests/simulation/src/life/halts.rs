@@ -187,7 +187,7 @@ impl Life {
 
     /// Checks that everything is still there that the person has set.
     pub(super) fn check_edits(&mut self) -> Checked {
-        let began = self.run.as_ref().map(|run| run.began).unwrap_or_default();
+        let began = self.run.as_ref().map_or_default(|run| run.began);
         self.edits.check(&self.site.twin.world(), began, |node| self.site.invariants.has_rolled_back(node))
     }
 }

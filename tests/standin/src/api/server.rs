@@ -250,7 +250,7 @@ impl ApiServer {
             name: target.name,
             selected: selection.field(selected),
         };
-        let user = subject.map(|subject| subject.common_name.as_str()).unwrap_or_default();
+        let user = subject.map_or_default(|subject| subject.common_name.as_str());
         if !grants(&self.objects, user, attributes) {
             authorize(subject, attributes, self.release)?;
         }

@@ -17,7 +17,7 @@ use crate::pki::Authority;
 
 /// Creates a Tokio runtime for a client. Also installs the TLS provider of the process.
 fn runtime() -> Result<Runtime> {
-    _ = rustls::crypto::ring::default_provider().install_default();
+    liftlock_proto::crypto::install();
     Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?)
 }
 

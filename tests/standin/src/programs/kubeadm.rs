@@ -172,7 +172,7 @@ fn state(call: &Call, api: &Api, own: Release) -> Result<State> {
         patches: patches.collect::<Result<_>>()?,
         has_instance_config: call.node.at(INSTANCE_CONFIG).exists(),
         names_cri_socket: node["metadata"]["annotations"].get(CRI_SOCKET).is_some(),
-        time: jiff::Zoned::now().strftime("%Y-%m-%d-%H-%M-%S").to_string(),
+        time: jiff::ZonedDateTime::now().strftime("%Y-%m-%d-%H-%M-%S").to_string(),
         cluster: is_admin.then(|| cluster(api)).transpose()?,
     })
 }
@@ -301,5 +301,5 @@ fn join(call: &Call, own: Release) -> Result<()> {
 fn pin(authority: &Authority) -> Result<String> {
     use sha2::Digest as _;
     let (_, pem) = x509_parser::pem::parse_x509_pem(authority.certificate.as_bytes())?;
-    Ok(format!("sha256:{:x}", sha2::Sha256::digest(pem.parse_x509()?.public_key().raw)))
+    Ok(format!("sha256:{}", hex::encode(sha2::Sha256::digest(pem.parse_x509()?.public_key().raw))))
 }

@@ -54,7 +54,7 @@ fn send(call: &Call, order: &Ask, failed: u8) -> Result<()> {
 
 fn show(call: &Call, unit: &str, state: &UnitState) {
     let wanted: Vec<&str> =
-        call.value(&["-p", "--property"]).map(|names| names.split(',').collect()).unwrap_or_default();
+        call.value(&["-p", "--property"]).map_or_default(|names| names.split(',').collect());
     let line = |name: &str, value: &dyn std::fmt::Display| {
         if wanted.is_empty() || wanted.contains(&name) {
             out(format_args!("{name}={value}"));

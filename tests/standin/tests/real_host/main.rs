@@ -41,7 +41,7 @@ struct Place {
 
 impl Place {
     async fn new(control_planes: usize, workers: usize) -> Self {
-        _ = rustls::crypto::ring::default_provider().install_default();
+        liftlock_proto::crypto::install();
         let folder = tempfile::Builder::new().prefix("liftlock-").tempdir().unwrap();
         let path = Utf8Path::from_path(folder.path()).unwrap().to_owned();
         let program = Utf8PathBuf::from(env!("CARGO_BIN_EXE_standin"));

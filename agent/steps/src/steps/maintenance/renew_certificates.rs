@@ -48,7 +48,7 @@ impl StepRunner for RenewCertificates {
         Disturbance::StaticPods.forward(cx, Some(self.0), Box::pin(restart(cx, &backup, &old))).await?;
         prove(cx).await?;
         let ends = leaves(&cx.host).await?.into_iter().map(|leaf| leaf.ends).min();
-        let ends = ends.map(|ends| format!(", and the first expires on {ends}")).unwrap_or_default();
+        let ends = ends.map_or_default(|ends| format!(", and the first expires on {ends}"));
         cx.reporter.remark(
             cx.step,
             &format!("the new certificates are in use{ends}. Hint: Replace your copies of admin.conf"),

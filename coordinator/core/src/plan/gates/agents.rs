@@ -104,7 +104,7 @@ pub(in crate::plan) static VERSION_NOT_OFFERED: Gate = Gate {
         let agent = node.agent().filter(|agent| agent.connected && !agent.offered.contains(&target))?;
         let offered = listed_if_any(&agent.offered)
             .unwrap_or_else(|| "no Kubernetes version that the agent could find".to_owned());
-        let cause = agent.repository_error(target).map(|why| format!(". Cause: {why}")).unwrap_or_default();
+        let cause = agent.repository_error(target).map_or_default(|why| format!(". Cause: {why}"));
         // Add the agent's errors to the message. They may reveal the real cause, such as an
         // unreadable repository.
         let errors = if agent.errors.is_empty() {

@@ -181,7 +181,7 @@ impl Finding {
     /// The message, with the reason why the gate could not check its condition.
     fn described(&self) -> String {
         let (summary, advice) = split_summary(&self.message);
-        let cause = self.unread.as_ref().map(|cause| format!(". Cause: {cause}")).unwrap_or_default();
+        let cause = self.unread.as_ref().map_or_default(|cause| format!(". Cause: {cause}"));
         format!("{summary}{cause}{advice}")
     }
 
@@ -420,7 +420,7 @@ impl Gate {
     fn describe(&self, found: &Joined<(Option<String>, bool, bool)>, causes: &Causes) -> String {
         let Some(cause) = &found.kind.0 else { return found.message.clone() };
         if let Some(gate) = causes.get(cause).filter(|gate| **gate != self.name) {
-            let on = found.nodes.first().map(|node| format!(" on {node}")).unwrap_or_default();
+            let on = found.nodes.first().map_or_default(|node| format!(" on {node}"));
             format!(
                 "Liftlock cannot run this check{on}. Note: The gate `{gate}` has the same problem, and \
                  shows its cause"

@@ -250,7 +250,7 @@ fn nodes(
     let situation = Situation::new(report, version);
     let going = |name: &NodeName, steps| {
         let candidate = situation.nodes().find(|node| node.name == name);
-        let on_blocked = candidate.map(|node| blocked::on_blocked(policy, None, node)).unwrap_or_default();
+        let on_blocked = candidate.map_or_default(|node| blocked::on_blocked(policy, None, node));
         // If the drain is blocked, pause the rollout instead of skipping the node. The node must
         // leave, because its replacement has already joined the cluster.
         let on_blocked = if on_blocked == OnBlocked::Skip { OnBlocked::Pause } else { on_blocked };

@@ -153,7 +153,7 @@ fn some_windows() -> impl Strategy<Value = Vec<Window>> {
 
 /// Whether `now` is inside the window. Only the local date and time are compared.
 fn by_the_wall_clock(window: &Window, now: Timestamp) -> bool {
-    let shown = now.to_zoned(window.time_zone.0.clone()).datetime();
+    let shown = now.to_zoned_datetime(window.time_zone.0.clone()).datetime();
     let on = |day: Option<DateTime>| day.is_some_and(|date| window.days.iter().any(|day| day.is_of(date)));
     let (today, yesterday) = (Some(shown), shown.checked_sub(Span::new().days(1)).ok());
     let (from, to, time) = (window.from.0, window.to.0, shown.time());

@@ -379,7 +379,7 @@ fn progressing(phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
 /// `stop 1 of 2 (v1.35.3); w1 at step 4 of 12, drain; 1 of 3 nodes are upgraded`.
 fn progress(rollout: &v1::Rollout) -> String {
     let Nodes { total, raised, .. } = Nodes::of(rollout);
-    let version = rollout.plan.as_ref().map(|plan| plan.to_version.as_str()).unwrap_or_default();
+    let version = rollout.plan.as_ref().map_or_default(|plan| plan.to_version.as_str());
     let stops = usize::try_from(rollout.stop).unwrap_or_default() + rollout.onward.len();
     let path = (stops > 1).then(|| format!("stop {} of {stops} ({version}); ", rollout.stop));
     let leased = leased(rollout).map(|node| match node.step.as_str() {
@@ -416,7 +416,7 @@ fn succeeded(acceptance: &Acceptance, phase: Phase) -> Verdict {
 }
 
 fn degraded(phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
-    let reason = rollout.map(|rollout| rollout.reason.clone()).unwrap_or_default();
+    let reason = rollout.map_or_default(|rollout| rollout.reason.clone());
     match phase {
         Phase::Halted => {
             let mut nodes = rollout.into_iter().flat_map(|rollout| &rollout.nodes);
