@@ -76,9 +76,10 @@ impl Binaries {
 /// Returns the folder with these programs. Builds them first if cargo has started this process.
 pub fn build(programs: &[&str]) -> Result<Utf8PathBuf> {
     let own = Utf8PathBuf::try_from(env::current_exe()?)?;
-    // Find the build folder, such as target/debug. `own` is the path of the running program,
-    // such as target/debug/deps/end_to_end-0123456789abcdef or target/debug/demo.
-    let folder = own.ancestors().skip(1).find(|folder| folder.file_name() != Some("deps"));
+    // Find the profile's folder, such as target/debug. A program lies in it, such as target/debug/demo.
+    // A test lies in target/debug/build/PACKAGE/HASH/out.
+    let is_test = own.parent().is_some_and(|folder| folder.ends_with("out"));
+    let folder = own.ancestors().nth(if is_test { 5 } else { 1 });
     let folder = folder.context("the path of this program has no folder")?;
     if let Some(given) = env::var_os(FOLDER_VARIABLE) {
         let given = Utf8PathBuf::try_from(std::path::PathBuf::from(given))?;
