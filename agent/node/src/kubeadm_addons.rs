@@ -2,6 +2,7 @@
 
 use liftlock_agent_host::objects::{ObjectName, Resource};
 use liftlock_agent_host::{Host, HostResult};
+use liftlock_proto::image::{repository, tag};
 use serde_json::Value;
 
 use crate::yaml;
@@ -59,6 +60,17 @@ impl Addon {
     pub async fn read(&self, host: &Host) -> HostResult<Option<Value>> {
         let (resource, name) = self.workload();
         host.objects.object(&resource, &name).await
+    }
+
+    /// The field of the add-on's `workload` that names its image.
+    pub fn image_in<'a>(&self, workload: &'a mut Value) -> Option<&'a mut Value> {
+        let containers = workload.pointer_mut("/spec/template/spec/containers")?.as_array_mut()?;
+        containers.iter_mut().find(|container| container["name"] == self.name)?.get_mut("image")
+    }
+
+    /// The add-on's tag in kubeadm's list of `images`. `None` if kubeadm-config disables the add-on.
+    pub fn tag_among<'a>(&self, images: &'a [String]) -> Option<&'a str> {
+        tag(images.iter().find(|image| repository(image).ends_with(self.name))?)
     }
 
     /// Parses what `kubeadm init phase addon … --print-manifest` has printed.

@@ -1,5 +1,5 @@
 //! Locates the copies of the `CoreDNS` and kube-proxy workloads in a control plane's backup.
-//! Backups from earlier releases of Liftlock do not contain these copies.
+//! Backups from Liftlock's first release do not contain these copies.
 
 use liftlock_agent_host::{Host, HostResult};
 

@@ -1,4 +1,4 @@
-//! Saves kubeadm's own add-ons, `CoreDNS` and kube-proxy, in the backup of each control plane. A
+//! Keeps an operator's edits of kubeadm's own add-ons, `CoreDNS` and kube-proxy. A
 //! rollback restores the add-ons if kubeadm has applied newer versions. From 1.28 on, kubeadm
 //! applies the add-ons when it upgrades the last control plane. Earlier releases of kubeadm apply
 //! them when they upgrade the first control plane.
@@ -6,15 +6,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use camino::Utf8PathBuf;
 use liftlock_agent_engine::context::Context;
 use liftlock_agent_engine::step::StepFailure;
 use liftlock_agent_host::objects::{ObjectName, Resource};
 use liftlock_agent_host::{HostResult, NodeState};
-use liftlock_agent_node::addons::difference::{SERVER_SET_FIELDS, without_generated_fields};
-use liftlock_agent_node::backup::digest::FileDigest;
-use liftlock_agent_node::backup::index::Entry;
-use liftlock_agent_node::backup::{Backup, Folder, workloads};
+use liftlock_agent_node::addons::difference::without_generated_fields;
+use liftlock_agent_node::backup::Backup;
 use liftlock_agent_node::edits::merge;
 use liftlock_agent_node::kubeadm_addons::{ADDONS, Addon, COREDNS, Installed, KUBE_PROXY};
 use liftlock_agent_node::yaml;
@@ -22,6 +19,7 @@ use liftlock_proto::argv::{SKIP_PHASES_MIN_MINOR, without_addons, without_coredn
 use liftlock_proto::version::KubernetesVersion;
 use serde_json::Value;
 
+use super::addon_copies;
 use super::command::Command;
 use crate::components::static_pods::Manifest;
 use crate::progress::api::retry_transient;
@@ -35,25 +33,6 @@ const IMAGE: &str = "/spec/template/spec/containers/0/image";
 
 /// How often the agent reads the workloads while kubeadm runs.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
-
-/// Copies the Deployment or `DaemonSet` of each add-on into a backup. The step `back-up-node`
-/// copies their `ConfigMap`s separately.
-pub(crate) async fn keep(cx: &Context, folder: &Folder) -> HostResult<Vec<Entry>> {
-    let mut entries = Vec::new();
-    cx.host.files.create_dir(&cx.permit()?, &folder.path().join(workloads::FOLDER), 0o700).await?;
-    for addon in ADDONS {
-        let Some(mut object) = retry_transient(cx, || addon.read(&cx.host)).await? else { continue };
-        // The API server sets these fields itself, so a restored object must not contain them.
-        if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
-            metadata.retain(|field, _| !SERVER_SET_FIELDS.contains(&field.as_str()));
-        }
-        let json = object.to_string();
-        let path = Utf8PathBuf::from(workloads::file(&addon));
-        cx.host.files.write(&cx.permit()?, &folder.path().join(&path), json.as_bytes(), 0o600).await?;
-        entries.push(Entry { path, digest: FileDigest::of(json.as_bytes()) });
-    }
-    Ok(entries)
-}
 
 /// Keeps kubeadm from writing an add-on that the cluster does not have, or that another tool owns.
 /// For example, a cluster may have no kube-proxy because its network plugin does that work.
@@ -84,16 +63,13 @@ pub(crate) async fn skip_unowned(
 
 /// Changes the kubeadm command of a rollback so that it skips kube-proxy. [`restore`] has already
 /// restored kube-proxy from the backup, with the operator's changes.
-///
-/// Backups from earlier releases of Liftlock do not contain kube-proxy. With such a backup, the
-/// command stays unchanged, and kubeadm replaces kube-proxy.
 pub(crate) async fn without_restored(
     cx: &Context,
     backup: &Backup,
     version: KubernetesVersion,
     command: Command,
 ) -> Result<Command, StepFailure> {
-    let restored = backup.read(cx, &workloads::file(&KUBE_PROXY)).await?.map(|_| KUBE_PROXY.name);
+    let restored = addon_copies::read(cx, backup, &KUBE_PROXY).await?.map(|_| KUBE_PROXY.name);
     Ok(Command { argv: without_addons(command.argv, version, restored.as_slice()), ..command })
 }
 
@@ -115,6 +91,16 @@ pub(crate) async fn restore(cx: &Context, backup: &Backup) -> Result<(), StepFai
     }
     // The record must not compare later edits with what kubeadm had written.
     if replaced.is_empty() { Ok(()) } else { look(cx, backup, &ADDONS, Kubeadm::HasEnded).await.map(drop) }
+}
+
+/// Makes up for a [`restore`] that found no copies in the backup: the add-ons get the images of
+/// `earlier`, and keep everything else. The kubeadm of `earlier` must be installed.
+pub(crate) async fn restore_without_copies(
+    cx: &Context,
+    backup: &Backup,
+    earlier: KubernetesVersion,
+) -> Result<(), StepFailure> {
+    if addon_copies::substitute(cx, backup, earlier).await? { restore(cx, backup).await } else { Ok(()) }
 }
 
 /// Records that kubeadm may write the add-ons from now on.
@@ -214,8 +200,7 @@ async fn look(
     // A change to another tool's add-on is that tool's own, unless kubeadm could not skip the add-on.
     let can_skip = backup.index.cluster_version.is_some_and(|old| old.minor >= SKIP_PHASES_MIN_MINOR);
     for addon in addons {
-        let Some(json) = backup.read(cx, &workloads::file(addon)).await? else { continue };
-        let before: Value = serde_json::from_slice(&json)?;
+        let Some(before) = addon_copies::read(cx, backup, addon).await? else { continue };
         let now = match retry_transient(cx, || addon.installed(&cx.host)).await? {
             Installed::ByOther(_) if can_skip => continue,
             _ => retry_transient(cx, || addon.read(&cx.host)).await?,

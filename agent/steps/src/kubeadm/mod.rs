@@ -1,5 +1,6 @@
 //! Runs kubeadm, and does what kubeadm needs before, meanwhile and afterwards.
 
+pub(crate) mod addon_copies;
 pub(crate) mod command;
 pub(crate) mod control_plane;
 mod etcd_folders;

@@ -233,6 +233,11 @@ pub(super) fn interrupt_undo(kind: &str, leased: &Leased) {
     let before = leased.picture();
     let mut raised = leased.fork();
     raised.carry_all();
+    interrupt_undo_of(kind, &raised, &before);
+}
+
+/// Like [`interrupt_undo`], for a node whose steps have run. Each rollback must lead to `before`.
+pub(super) fn interrupt_undo_of(kind: &str, raised: &Leased, before: &Picture) {
     let last = raised.steps.len() - 1;
     let mut sample = sample();
     for (fault, meanwhile) in FAULTS {
@@ -248,7 +253,7 @@ pub(super) fn interrupt_undo(kind: &str, leased: &Leased) {
                 }
                 assert_eq!(unwound.unwind_from(index), Ok(()), "{when}");
             }
-            same(&unwound, &before, &when);
+            same(&unwound, before, &when);
         }
     }
 }

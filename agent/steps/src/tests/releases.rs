@@ -10,7 +10,8 @@ use liftlock_proto::version::KubernetesVersion;
 use serde_json::json;
 
 use super::every_step::{
-    continue_after_faults, retry_after_faults, same, sample, struck_everywhere, undo_after_faults,
+    continue_after_faults, interrupt_undo_of, retry_after_faults, same, sample, struck_everywhere,
+    undo_after_faults,
 };
 use super::harness::{End, Leased, shape, steps_of};
 
@@ -81,6 +82,61 @@ fn rollback_succeeds_after_coredns_was_upgraded() {
         let changes = leased.changes();
         let back = changes.iter().find(|change| change.contains(&back)).unwrap();
         assert_eq!(back.contains("--skip-phases=addon/coredns"), skips, "{back}");
+    }
+}
+
+/// An upgraded control plane whose backup is like those of Liftlock's first release.
+fn upgraded_without_copies_of_the_addons(from: u16) -> Leased {
+    let twin = cluster(minor(from), minor(from + 1));
+    let mut leased = leased(&twin, "cp1", Role::FirstControlPlane, minor(from + 1));
+    leased.carry_all();
+    let cx = leased.context(&leased.steps[0]);
+    let forget = async {
+        let Backup { folder, mut index } = Backup::find(&cx).await?.unwrap();
+        index.entries.retain(|entry| !entry.path.starts_with(workloads::FOLDER));
+        index.write(&cx, &folder).await
+    };
+    twin.drive(forget).done().unwrap().unwrap();
+    for name in [workloads::FOLDER, "written-files.json", "written-kubeadm-upgrade-apply.json"] {
+        let path = leased.backups()[0].join(name);
+        assert!(leased.meddle(|machine| machine.disk.exists(&path)), "{name}");
+        leased.meddle(|machine| machine.disk.remove_tree(&path));
+    }
+    leased
+}
+
+// Invariant: NODE-6
+#[test]
+fn rollback_without_copies_of_the_addons_lowers_their_images_and_keeps_edits() {
+    const WORKLOADS: [&str; 2] = [
+        "/apis/apps/v1/namespaces/kube-system/deployments/coredns",
+        "/apis/apps/v1/namespaces/kube-system/daemonsets/kube-proxy",
+    ];
+    const COREFILE: &str = "/api/v1/namespaces/kube-system/configmaps/coredns";
+    let object = |twin: &Twin, path| twin.world().cluster.stored.get(path).unwrap().clone();
+    let pod = |twin: &Twin, path| object(twin, path)["spec"]["template"]["spec"].clone();
+    let image = |twin: &Twin, path| pod(twin, path)["containers"][0]["image"].clone();
+    for from in [30, 35] {
+        let (earlier, upgraded) =
+            (cluster(minor(from), minor(from)), upgraded_without_copies_of_the_addons(from));
+        for path in WORKLOADS {
+            assert_ne!(image(&upgraded.twin, path), image(&earlier, path));
+            let mut edited = object(&upgraded.twin, path);
+            edited["spec"]["template"]["spec"]["priorityClassName"] = json!("mine");
+            upgraded.twin.world().cluster.stored.put(path, Some("kubectl"), edited);
+        }
+        let mut corefile = object(&upgraded.twin, COREFILE);
+        corefile["data"]["Corefile"] = json!("mine");
+        upgraded.twin.world().cluster.stored.put(COREFILE, Some("kubectl"), corefile);
+
+        let to_interrupt = upgraded.fork();
+        assert_eq!(upgraded.unwind_from(upgraded.steps.len() - 1), Ok(()), "to 1.{from}");
+        for path in WORKLOADS {
+            assert_eq!(image(&upgraded.twin, path), image(&earlier, path));
+            assert_eq!(pod(&upgraded.twin, path)["priorityClassName"], "mine", "1.{from}: {path}");
+        }
+        assert_eq!(object(&upgraded.twin, COREFILE)["data"]["Corefile"], "mine", "1.{from}");
+        interrupt_undo_of(&format!("to 1.{from}"), &to_interrupt, &upgraded.picture());
     }
 }
 

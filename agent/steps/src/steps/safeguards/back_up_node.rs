@@ -20,7 +20,7 @@ use liftlock_proto::version::KubernetesVersion;
 use serde::{Deserialize, Serialize};
 
 use crate::components::{kubelet, static_pods};
-use crate::kubeadm::kubeadm_addons;
+use crate::kubeadm::addon_copies;
 use crate::node_proof;
 use crate::progress::api::retry_transient;
 use crate::progress::earlier_steps;
@@ -103,7 +103,7 @@ impl BackUpNode {
         }
         let version = retry_transient(cx, || cx.host.kube.kubeadm_config_version()).await?;
         let config_maps = Self::copy_config_maps(cx, folder).await?;
-        Ok((Some(version), [config_maps, kubeadm_addons::keep(cx, folder).await?].concat()))
+        Ok((Some(version), [config_maps, addon_copies::keep(cx, folder).await?].concat()))
     }
 }
 

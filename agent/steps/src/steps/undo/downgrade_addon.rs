@@ -10,9 +10,8 @@ use liftlock_agent_host::{HostError, HostResult};
 use liftlock_agent_node::addons::rollout::incomplete_reason;
 use liftlock_agent_node::backup::Backup;
 use liftlock_agent_node::kubeadm_addons::{Addon, Installed};
-use liftlock_proto::image::{repository, tag, with_tag};
+use liftlock_proto::image::{tag, with_tag};
 use liftlock_proto::version::KubernetesVersion;
-use serde_json::Value;
 
 use crate::progress::api::{RETRY_INTERVAL, retry_transient};
 use crate::progress::mark::Mark;
@@ -27,11 +26,6 @@ pub(crate) struct DowngradeAddon {
 }
 
 impl DowngradeAddon {
-    fn image_in<'a>(&self, workload: &'a mut Value) -> Option<&'a mut Value> {
-        let containers = workload.pointer_mut("/spec/template/spec/containers")?.as_array_mut()?;
-        containers.iter_mut().find(|container| container["name"] == self.addon.name)?.get_mut("image")
-    }
-
     /// `None` if the cluster lacks the add-on, or if another tool owns it.
     async fn image(&self, cx: &Context) -> HostResult<Option<String>> {
         let Installed::ByKubeadm(mut workload) =
@@ -39,14 +33,14 @@ impl DowngradeAddon {
         else {
             return Ok(None);
         };
-        Ok(self.image_in(&mut workload).and_then(|image| image.as_str().map(str::to_owned)))
+        Ok(self.addon.image_in(&mut workload).and_then(|image| image.as_str().map(str::to_owned)))
     }
 
     async fn set_image(&self, cx: &Context, image: &str) -> HostResult<()> {
         let (resource, name) = self.addon.workload();
         let set = || async {
             let mut workload = self.addon.read(&cx.host).await?.unwrap_or_default();
-            let Some(field) = self.image_in(&mut workload).filter(|field| **field != image) else {
+            let Some(field) = self.addon.image_in(&mut workload).filter(|field| **field != image) else {
                 return Ok(());
             };
             *field = image.into();
@@ -89,11 +83,7 @@ impl StepRunner for DowngradeAddon {
     async fn run(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
         Backup::require(cx).await?;
         let images = retry_transient(cx, || cx.host.packages.images_of(self.version)).await?;
-        // kubeadm lists no image for an add-on that kubeadm-config disables.
-        let earlier = images
-            .iter()
-            .find(|image| repository(image).ends_with(self.addon.name))
-            .and_then(|image| tag(image));
+        let earlier = self.addon.tag_among(&images);
         if let Some((before, earlier)) =
             pre.as_str().zip(earlier).filter(|(before, earlier)| tag(before) != Some(earlier))
         {

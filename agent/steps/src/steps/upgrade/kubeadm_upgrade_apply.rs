@@ -119,6 +119,7 @@ impl StepRunner for KubeadmUpgradeApply {
             let before = PackageState::before(cx, &backup).await?;
             install_packages::restore(cx, &before, &["kubeadm"]).await?;
             control_plane::wait_until_kubeadm_can_run(cx, &backup).await?;
+            kubeadm_addons::restore_without_copies(cx, &backup, earlier).await?;
             // Pass kubeadm the patches that contain the operator's edits. Without them, etcd would
             // briefly run with its default quota. If the database is larger than this quota, etcd
             // would raise an alarm, and the cluster would accept no more writes.
