@@ -13,7 +13,7 @@ use liftlock_proto::address::CoordinatorUrl;
 use liftlock_proto::causes::{causes, find_cause};
 use liftlock_proto::v1::agent_service_client::AgentServiceClient;
 use liftlock_proto::v1::{EnrollRequest, EnrollResponse};
-use rcgen::{CertificateParams, DnType, KeyPair};
+use rcgen::{CertificateParams, DnType, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity as TlsIdentity};
@@ -90,7 +90,7 @@ impl Endpoints {
 /// coordinator's answer is lost, you need the same key to try again: the coordinator accepts
 /// repeated requests with one join token only if they are for the same key.
 pub fn new_key() -> Result<String, rcgen::Error> {
-    Ok(KeyPair::generate()?.serialize_pem())
+    Ok(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?.serialize_pem())
 }
 
 /// A private key and its certificate signing request.
@@ -324,6 +324,12 @@ fn is_refusal(status: &Status) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The library's default is P-384, which makes each handshake slower. The CA has P-256 anyway.
+    #[test]
+    fn new_key_is_on_the_curve_p256() {
+        assert_eq!(KeyPair::from_pem(&new_key().unwrap()).unwrap().algorithm(), &PKCS_ECDSA_P256_SHA256);
+    }
 
     // Invariant: ACCESS-3
     #[test]

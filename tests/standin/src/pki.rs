@@ -36,7 +36,7 @@ impl Authority {
     /// Creates a CA with the common name `name`, and writes it to `<file>.crt` and `<file>.key` in
     /// `folder`.
     pub fn create(name: &str, folder: &Utf8Path, file: &str) -> Result<Self> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -59,7 +59,7 @@ impl Authority {
     /// Issues a client certificate. To use the certificate for a server too, pass the server's DNS
     /// names and IP addresses in `names`.
     pub fn issue(&self, common_name: &str, organization: &str, names: &[String]) -> Result<Identity> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = CertificateParams::new(names)?;
         params.distinguished_name.push(DnType::CommonName, common_name);
         if !organization.is_empty() {
