@@ -214,20 +214,22 @@ impl Open {
         self.strangers.remove_entry(&number)
     }
 
-    /// Closes one unauthenticated connection. Finds the IP address that has the most such
-    /// connections, and closes the oldest of them. This way, a flood of connections from one
-    /// machine does not disconnect an agent that is still in its TLS handshake.
+    /// Closes one unauthenticated connection of the IP addresses that have the most. This way, a flood
+    /// of connections from one machine does not disconnect an agent that is still in its TLS handshake.
+    ///
+    /// It closes the one of middle age. If it closed the oldest, agents that come faster than a
+    /// handshake takes would displace each other for ever. If it closed the newest, silent clients
+    /// would lock everybody out.
     fn close_one_unauthenticated(&mut self) {
         let mut counts: HashMap<IpAddr, usize> = HashMap::new();
         for stranger in self.strangers.values() {
             *counts.entry(stranger.address.ip()).or_default() += 1;
         }
-        // If several connections tie, `max_by_key` returns the last one. Iterate from newest to
-        // oldest, so that it returns the oldest.
-        let newest_first = self.strangers.iter().rev();
-        let chosen = newest_first.max_by_key(|(_, stranger)| counts.get(&stranger.address.ip()));
-        let number = chosen.map(|(&number, _)| number);
-        if let Some(stranger) = number.and_then(|number| self.strangers.remove(&number)) {
+        let most = counts.values().max();
+        let crowd = self.strangers.iter().filter(|(_, stranger)| counts.get(&stranger.address.ip()) == most);
+        let numbers: Vec<u64> = crowd.map(|(&number, _)| number).collect();
+        let number = numbers.get(numbers.len().saturating_sub(1) / 2);
+        if let Some(stranger) = number.and_then(|number| self.strangers.remove(number)) {
             stranger.close();
         }
     }
@@ -370,18 +372,19 @@ mod tests {
     /// A connection counts as unauthenticated until its client has proved its identity, for example
     /// in a gRPC call.
     #[tokio::test]
-    async fn oldest_unauthenticated_connection_is_closed_when_there_are_too_many() {
+    async fn oldest_and_newest_unauthenticated_connections_stay_when_there_are_too_many() {
+        const HALF: usize = MAX_UNAUTHENTICATED_CONNECTIONS / 2;
         let _alone = FULL_TABLE.lock().await;
         let (listener, address) = listener().await;
         let connections = Connections::default();
         let mut guests = Vec::new();
-        for _ in 0..=MAX_UNAUTHENTICATED_CONNECTIONS {
-            let outside = TcpStream::connect(address).await.unwrap();
-            guests.push((connections.next(&listener).await, outside));
+        for _ in 0..2 * MAX_UNAUTHENTICATED_CONNECTIONS {
+            let _outside = TcpStream::connect(address).await.unwrap();
+            guests.push(connections.next(&listener).await);
         }
-        let oldest = guests[0].0.read_u8().await.unwrap_err();
-        assert_eq!(oldest.kind(), io::ErrorKind::ConnectionAborted);
-        assert!(!guests[1].0.connection.closed.load(Ordering::Acquire));
+        let closed = (0..guests.len()).filter(|&nth| guests[nth].connection.closed.load(Ordering::Acquire));
+        assert!(closed.eq(HALF..guests.len() - HALF));
+        assert_eq!(guests[HALF].read_u8().await.unwrap_err().kind(), io::ErrorKind::ConnectionAborted);
         assert_eq!(connections.open().strangers.len(), MAX_UNAUTHENTICATED_CONNECTIONS);
     }
 

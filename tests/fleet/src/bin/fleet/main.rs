@@ -13,7 +13,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use clap::Parser;
 use futures::{StreamExt, TryStreamExt, stream};
 use liftlock_fleet::{binaries, keys};
@@ -26,7 +26,7 @@ use ssh_key::LineEnding;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep};
 
 mod agent;
 mod cluster;
@@ -110,11 +110,16 @@ async fn run(options: &Options) -> Result<Value> {
         }
     };
     let mut terminated = signal(SignalKind::terminate())?;
-    tokio::select! {
-        result = timeout(LIMIT, whole) => result.context("the run takes too long")?,
-        _ = tokio::signal::ctrl_c() => bail!("interrupted"),
-        _ = terminated.recv() => bail!("terminated"),
-    }
+    let why = tokio::select! {
+        result = whole => return result,
+        () = sleep(LIMIT) => "the run takes too long",
+        _ = tokio::signal::ctrl_c() => "interrupted",
+        _ = terminated.recv() => "terminated",
+    };
+    let Tally { connected, connections_lost, ended, .. } = *world.tally.borrow();
+    bail!(
+        "{why}: {connected} agents were connected, {connections_lost} sessions lost, and {ended} nodes done"
+    )
 }
 
 /// Gives every node a certificate, and starts its agent.
