@@ -7,7 +7,8 @@ use std::collections::HashMap;
 
 use liftlock_agent_host::{HostError, HostResult};
 use serde::de::DeserializeOwned;
-use serde_saphyr::{DuplicateKeyPolicy, Error};
+use serde_json::Value;
+use serde_saphyr::{DuplicateKeyPolicy, Error, Options};
 
 /// The result for each type and text.
 type Results = HashMap<(TypeId, String), Box<dyn Any>>;
@@ -47,9 +48,22 @@ pub fn read<T: DeserializeOwned + Clone + 'static>(text: &str) -> Result<T, Stri
 }
 
 fn deserialize<T: DeserializeOwned>(text: &str) -> Result<T, String> {
-    let options =
-        serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins, coerce_quoted_scalars: true };
-    serde_saphyr::from_str_with_options(text, options).map_err(|error| error_text(&error))
+    serde_saphyr::from_str_with_options(text, options(DuplicateKeyPolicy::LastWins))
+        .map_err(|error| error_text(&error))
+}
+
+/// Parses the documents in a text. Unlike [`read`], it refuses a repeated key.
+///
+/// # Errors
+/// If the text is not valid YAML. The error is one line and does not name the file.
+pub fn documents(text: &str) -> Result<Vec<Value>, String> {
+    serde_saphyr::from_multiple_with_options(text, options(DuplicateKeyPolicy::Error))
+        .map_err(|error| error_text(&error))
+}
+
+/// Kubernetes reads YAML 1.1, in which a file mode such as `0644` is octal.
+fn options(duplicate_keys: DuplicateKeyPolicy) -> Options {
+    serde_saphyr::options! { duplicate_keys: duplicate_keys, legacy_octal_numbers: true, coerce_quoted_scalars: true }
 }
 
 /// The content as text, without a byte order mark. Refuses UTF-16, which some editors on Windows
@@ -72,7 +86,7 @@ fn text(content: &[u8]) -> Result<&str, String> {
 
 /// Formats a YAML error as one line. The line starts with the error's position in the YAML, if the
 /// position is known.
-pub fn error_text(error: &Error) -> String {
+fn error_text(error: &Error) -> String {
     let error = error.without_snippet();
     let message = error.to_string();
     let message = message.split(" at line ").next().unwrap_or_default();
@@ -84,7 +98,7 @@ pub fn error_text(error: &Error) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
 
@@ -135,6 +149,21 @@ mod tests {
         assert_eq!(settings, json!({"maxPods": 250, "port": 10250}));
         let settings: Settings = parse(PATH, content).unwrap();
         assert_eq!(settings.max_pods, 250);
+    }
+
+    /// The JSON is what `kubectl annotate --local -o json` of v1.33.4 has made of the YAML.
+    #[test]
+    fn scalars_mean_what_they_mean_to_kubernetes() {
+        let text = include_str!("../../../tests/fixtures/v1.33/files/scalars.yaml");
+        let json = include_str!("../../../tests/fixtures/v1.33/files/scalars.json");
+        let real: Value = serde_json::from_str(json).unwrap();
+        assert_eq!(read::<Value>(text).unwrap()["spec"], real["spec"]);
+        assert_eq!(documents(text).unwrap()[0]["spec"], real["spec"]);
+    }
+
+    #[test]
+    fn quoted_number_fills_a_numeric_field() {
+        assert_eq!(read::<HashMap<String, u16>>("port: \"6443\"").unwrap()["port"], 6443);
     }
 
     #[test]

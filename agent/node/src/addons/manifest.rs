@@ -21,8 +21,7 @@ pub struct Manifest {
 
 /// The objects in a file. The error says what is wrong and what to do.
 pub fn parse(file: &str, text: &str) -> Result<Vec<Manifest>, String> {
-    let documents: Vec<Value> = serde_saphyr::from_multiple(text)
-        .map_err(|error| format!("{file} is not valid YAML. Cause: {}", yaml::error_text(&error)))?;
+    let documents = yaml::documents(text).map_err(|why| format!("{file} is not valid YAML. Cause: {why}"))?;
     let mut manifests = Vec::new();
     for (number, document) in (1..).zip(documents) {
         // Every error message about this document starts with this sentence.

@@ -3,6 +3,8 @@
 //! In each function, the operator has changed `base` to `edited`, and the result is `other` with the
 //! same changes. Where both differ from `base`, the operator's value counts.
 
+use std::slice;
+
 use liftlock_proto::image::{repository, tag, with_tag};
 use serde_json::Value;
 
@@ -17,7 +19,7 @@ pub fn yaml(base: &str, edited: &str, other: &str) -> String {
     let merged = values(&base_value, &edited_value, &other_value);
     let [base, lines, other] = [base, edited, other].map(|text| text.lines().collect::<Vec<_>>());
     let text = lists(&base, &lines, &other, |line| *line, |_, line, _| *line).join("\n") + "\n";
-    if serde_saphyr::from_str::<Value>(&text).is_ok_and(|meaning| meaning == merged) {
+    if yaml::documents(&text).is_ok_and(|meaning| meaning == slice::from_ref(&merged)) {
         return text;
     }
     // JSON is YAML too.
