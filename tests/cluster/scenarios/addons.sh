@@ -27,6 +27,7 @@ spec:
         image: liftlock.test/app:1
         imagePullPolicy: Never
         env: [{name: RELEASE, value: "$2"}]
+      volumes: [{name: labels, downwardAPI: {defaultMode: 0400}}]
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -67,6 +68,8 @@ proof() {
     < "$LOGS/plan.txt" || echo "the plan did not name the field"
   said=$(kubectl_ get deployment metrics --namespace metrics -o 'jsonpath={.spec.template.spec.containers[0].env[0].value} {.status.updatedReplicas}')
   [ "$said" = "second 1" ] || echo "the new Deployment is not rolled out: $said"
+  said=$(kubectl_ get deployment metrics --namespace metrics -o 'jsonpath={.spec.template.spec.volumes[0].downwardAPI.defaultMode}')
+  [ "$said" = $((8#400)) ] || echo "the octal mode 0400 has become $said"
   kubectl_ get configmap new theirs --namespace metrics > /dev/null || echo "a ConfigMap is missing: new or theirs"
   is_gone configmap old --namespace metrics || echo "the ConfigMap old still exists, but is no longer in the manifests"
   said=$(kubectl_ get configmap liftlock-addons --namespace kube-system -o 'jsonpath={.data.applied\.json}' | jq --raw-output '"\(.set) \(.complete) \(.objects | length)"')
