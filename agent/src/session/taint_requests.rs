@@ -34,31 +34,43 @@ pub(crate) struct Order {
     pub(crate) pause: Duration,
 }
 
-/// The coordinator's requests to taint Nodes. The agent runs one request at a time, and queues at
-/// most one more.
+/// The coordinator's requests to taint Nodes. The agent runs one request at a time, and keeps only the
+/// newest of those that have not started.
 #[derive(Default)]
 pub(crate) struct TaintRequests {
     under_way: Option<(u64, Task<HostResult<Marked>>)>,
-    next: Option<Order>,
+    /// The request that starts next, and the pause that it waits for.
+    next: Option<(Order, Task<()>)>,
 }
 
 impl TaintRequests {
-    /// Starts to set and remove taints as the coordinator requests. If an earlier request is still
-    /// running, the new request waits until that request has finished. If another request is
-    /// already waiting, the new request replaces it.
+    /// Queues a request, in place of any other that has not started. It takes over a running pause,
+    /// because frequent requests would otherwise keep each other waiting.
     pub(crate) fn ask(&mut self, place: &AgentContext, order: Order) {
-        if self.under_way.is_some() {
-            self.next = Some(order);
-        } else {
-            let id = order.id;
-            self.under_way =
-                Some((id, Task::start(place.tasks.as_ref(), carry_out(place.host.clone(), order))));
-        }
+        let (clock, length) = (place.host.clock.clone(), order.pause);
+        let pause = match self.next.take() {
+            Some((_, running)) if !length.is_zero() => running,
+            _ => Task::start(place.tasks.as_ref(), async move { clock.sleep(length).await }),
+        };
+        self.next = Some((order, pause));
+    }
+
+    /// Waits for the end of the next request's pause, and starts that request.
+    async fn start_next(&mut self, place: &AgentContext) {
+        let Some((_, pause)) = &mut self.next else { return };
+        // A pause that has failed is over too.
+        _ = pause.await;
+        self.under_way = self.next.take().map(|(order, _)| {
+            (order.id, Task::start(place.tasks.as_ref(), carry_out(place.host.clone(), order)))
+        });
     }
 
     /// Waits until the agent has carried out the coordinator's request to taint Nodes. Waits
-    /// forever if there is no request.
+    /// forever if there is no request. Requests start only during this call, which may be cancelled.
     pub(crate) async fn done(&mut self, place: &AgentContext) -> NodesMarked {
+        if self.under_way.is_none() {
+            self.start_next(place).await;
+        }
         let Some((id, under_way)) = &mut self.under_way else {
             return std::future::pending().await;
         };
@@ -72,15 +84,11 @@ impl TaintRequests {
             )),
         };
         self.under_way = None;
-        if let Some(next) = self.next.take() {
-            self.ask(place, next);
-        }
         answer
     }
 }
 
 async fn carry_out(host: Host, order: Order) -> HostResult<Marked> {
-    host.clock.sleep(order.pause).await;
     let limit = host.clock.sleep(LIMIT);
     let work = async {
         // One part that keeps failing must not prevent the others.

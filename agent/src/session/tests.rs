@@ -447,19 +447,20 @@ async fn restarted() -> (Bench, Running, Stream, v1::Hello, OwnedMutexGuard<()>)
 }
 
 #[tokio::test]
-async fn new_request_to_taint_nodes_replaces_the_queued_request() {
+async fn new_request_to_taint_nodes_replaces_one_that_still_pauses() {
     let (_bench, agent, mut stream, held) = leased().await;
     let order = |id, nodes: &[&str], pause_ms| {
         let nodes = nodes.iter().map(|&node| node.to_owned()).collect();
         ToAgent::MarkNodes(v1::MarkNodes { id, nodes, pause_ms, ..v1::MarkNodes::default() })
     };
-    stream.send(order(1, &["cp1"], 50)).await;
-    stream.send(order(2, &["cp1", "w9"], 0)).await;
-    stream.send(order(3, &[], 0)).await;
+    stream.send(order(1, &["w9"], 600_000)).await;
+    stream.send(order(2, &["cp1", "w9"], 600_000)).await;
+    stream.send(order(3, &["cp1"], 0)).await;
     let first = hear!(stream, FromAgent::NodesMarked(marked) => marked.clone());
+    stream.send(order(4, &[], 1)).await;
     let last = hear!(stream, FromAgent::NodesMarked(marked) => marked.clone());
-    assert_eq!((first.id, first.added, first.failure.as_str()), (1, vec!["cp1".to_owned()], ""));
-    assert_eq!((last.id, last.removed, last.failure.as_str()), (3, vec!["cp1".to_owned()], ""));
+    assert_eq!((first.id, first.added, first.failure.as_str()), (3, vec!["cp1".to_owned()], ""));
+    assert_eq!((last.id, last.removed, last.failure.as_str()), (4, vec!["cp1".to_owned()], ""));
     drop(held);
     stream.lease_end().await;
     agent.stop().await;
