@@ -11,7 +11,7 @@ use liftlock_core::plan::stop_kind::StopKind;
 use liftlock_document::UpgradePlan;
 use liftlock_identity::authority::Authority;
 use liftlock_keeper::{LEASE_TTL_MS, Order};
-use liftlock_model::{Budget, Clients, Fault, Machine, Picture, Shape, Twin, World};
+use liftlock_model::{Budget, Clients, Fault, Machine, Picture, Shape, Twin, World, redeploy};
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::Plan;
 use liftlock_proto::v1;
@@ -655,7 +655,10 @@ impl<'a> Simulation<'a> {
     fn decide(&mut self, rollout: &v1::Rollout) -> bool {
         if self.operator.rest.is_none() {
             self.operator.rest = Some(Outcome::Asks);
-            if self.schedule.needs_nobody() {
+            // Liftlock repeats its own commands, but not the operator's. A killed replacement of the
+            // system may have done half of its work.
+            let is_unclear = rollout.reason.contains(&format!("`{}` was killed", redeploy::COMMAND));
+            if self.schedule.needs_nobody() && !is_unclear {
                 let seen =
                     format!("the rollout waits for a decision, but no fault requires it: {}", rollout.reason);
                 self.site.invariants.broken(Invariant::AsksNobody, seen);
