@@ -44,11 +44,13 @@ impl State {
             };
             format!("{node} is not allowed to join the cluster, because {why}. Hint: See `liftlock status`")
         })?;
-        let host = self.choose_credential_issuer(node).ok_or(
-            "no control plane can create the credentials for `kubeadm join`. Note: The control plane needs \
-             a connected agent and a working API server, and must stay in the cluster. Hint: See `liftlock \
-             nodes`",
-        )?;
+        let Some(host) = self.choose_credential_issuer(node) else {
+            self.look_for_another_issuer();
+            return Err("no control plane can create the credentials for `kubeadm join`. Note: The control \
+                        plane needs a connected agent and a working API server, and must stay in the \
+                        cluster. Hint: See `liftlock nodes`"
+                .to_owned());
+        };
         let invite = v1::Invite {
             node: node.to_string(),
             role: v1::Role::from(role).into(),
@@ -84,6 +86,12 @@ impl State {
         Some(newest?.by.clone())
     }
 
+    /// Asks the control planes for new facts, before the machine repeats its request. Nothing else asks
+    /// them during a lease, and an API server may have started or stopped since their last reports.
+    fn look_for_another_issuer(&mut self) {
+        self.ask(self.connected_control_planes(), false, 0);
+    }
+
     /// Forwards a control plane's answer to the machine that requested join credentials. Drops the
     /// answer if the machine's lease has ended since the request.
     pub(super) fn forward_join_answer(
@@ -110,6 +118,9 @@ impl State {
                 clipped(&why)
             )),
         };
+        if matches!(answer, Joined::Failure(_)) {
+            self.look_for_another_issuer();
+        }
         self.send_join_answer(node, token, answer);
     }
 

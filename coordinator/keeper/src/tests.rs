@@ -42,6 +42,7 @@ mod edit;
 mod forecast;
 mod hold;
 mod hook_orders;
+mod joining;
 mod jumps;
 mod late_edits;
 mod lives;

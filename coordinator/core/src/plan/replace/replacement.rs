@@ -301,7 +301,11 @@ pub fn closed_before(
     planned: &PlannedNode,
     membership: &Membership,
 ) -> Option<String> {
-    let cluster = report.cluster.as_ref()?;
+    let Some(cluster) = &report.cluster else {
+        return Some(
+            "no control plane can report the state of the cluster. Hint: See `liftlock nodes`".to_owned(),
+        );
+    };
     let unready = report.nodes.iter().find(|(name, node)| {
         // Ignore nodes that are joining or leaving, because their Node objects may not be Ready.
         !membership.includes(name) && node.object.as_ref().is_some_and(|object| !object.ready)

@@ -94,6 +94,18 @@ fn dead_etcd_member_is_removed_before_its_replacement_joins() {
     );
 }
 
+// Invariant: REPLACE-1
+#[test]
+fn no_node_joins_or_leaves_while_the_state_of_the_cluster_is_unknown() {
+    let mut report = report();
+    let plan = planned(&report, &policy("cp3", &[])).unwrap();
+    assert_eq!(closed(&report, &plan, 0), None);
+    report.cluster = None;
+    for at in 0..plan.nodes.len() {
+        assert!(closed(&report, &plan, at).is_some_and(|why| why.contains("no control plane can report")));
+    }
+}
+
 #[test]
 fn node_object_of_a_dead_worker_is_deleted_after_its_replacement_has_joined() {
     let mut report = report();
