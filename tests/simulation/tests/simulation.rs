@@ -52,9 +52,16 @@ fn rollout_recovers_automatically_from_a_crash_at_any_point() {
 /// - `435`: A restore lost the first plan, and the simulation expected the second plan's rollback to
 ///   undo both.
 /// - `566`: The simulation looked for skipped workers in the wrong record.
-const LESSONS: [u64; 17] = [
+/// - `14_408`: The request to release kured's lock waited for the pause of an outdated request, and
+///   then for its own.
+/// - `16_058`: The simulation expected Liftlock to repeat a killed replacement of the system.
+/// - `15_372`: A machine got its lease to join while no API server ran, and the coordinator never
+///   learned that one had started.
+/// - `22_871`: kubeadm was killed, and ran again in the same second. It made no new copy, so its change
+///   of the kubelet's configuration passed for an operator's, and the rollback kept it.
+const LESSONS: [u64; 21] = [
     7_009_532, 19_330, 36_574, 2_432, 435, 566, 3_152, 3_106, 2_254, 2_659, 2_770, 3_592, 4_448, 5_146,
-    6_180, 6_220, 6_344,
+    6_180, 6_220, 6_344, 14_408, 16_058, 15_372, 22_871,
 ];
 
 #[test]

@@ -142,6 +142,7 @@ impl Command {
         if upgrades && let Some(backup) = Backup::find(cx).await? {
             let is_resumed = self.is_there(cx).await?;
             if !is_resumed {
+                wait_for_unused_second(cx).await?;
                 kubeadm_folders::note(cx, &backup.folder, true).await?;
             }
             let run = Box::pin(written_files::during(cx, &backup, Writer::Kubeadm, |_| true, run));
@@ -160,6 +161,18 @@ impl Command {
         };
         meanwhile(run, Box::pin(sync)).await
     }
+}
+
+/// kubeadm names the folders for its copies after the second, and [`written_files`] knows kubeadm's
+/// changes by a new copy. So a run must not start in the second in which a killed one has made its copy.
+async fn wait_for_unused_second(cx: &Context) -> HostResult<()> {
+    let (names, now_ms) = (cx.host.files.list(&cx.host.layout.backups()).await?, cx.host.clock.unix_ms());
+    // The rest of a name depends on the time zone.
+    let second = format!("-{:02}", now_ms / 1000 % 60);
+    if names.iter().any(|name| name.starts_with("kubeadm-") && name.ends_with(&second)) {
+        cx.host.clock.sleep(Duration::from_millis(1000 - now_ms % 1000)).await;
+    }
+    Ok(())
 }
 
 /// Returns the probable reason why kubeadm hung without printing anything.
