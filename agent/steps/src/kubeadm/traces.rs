@@ -18,7 +18,8 @@ pub(crate) async fn has_cluster_files(cx: &Context) -> HostResult<bool> {
     static_pod::any(files.as_ref(), layout).await
 }
 
-async fn has_etcd_data(cx: &Context) -> HostResult<bool> {
+/// Whether the folder in which `kubeadm join` starts an etcd member has any content.
+pub(crate) async fn has_etcd_data(cx: &Context) -> HostResult<bool> {
     Ok(!cx.host.files.list(&cx.host.layout.at("/var/lib/etcd")).await?.is_empty())
 }
 

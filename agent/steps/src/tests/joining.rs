@@ -1,5 +1,7 @@
 //! Tests in which machines join a cluster and nodes leave it.
 
+use std::time::Duration;
+
 use liftlock_agent_engine::step::Observed;
 use liftlock_model::Twin;
 use liftlock_proto::plan::Role;
@@ -132,6 +134,23 @@ fn adding_or_removing_a_node_can_continue_after_any_interruption() {
     for (kind, leased) in one_of_each() {
         assert!(continue_after_faults(kind, &leased, Sample::one_in(1)) > 0, "{kind}");
     }
+}
+
+// Invariant: REPLACE-1
+#[test]
+fn member_of_an_interrupted_join_keeps_its_data_while_the_api_is_away() {
+    let mut new = lease(&with_machine(), "n1", joining(Role::ControlPlane));
+    new.carry_until("verify-control-plane");
+    new.twin.world().change("n1", |machine| machine.disk.put("/var/lib/liftlock/join.yaml", "{}", 0o600));
+    new.twin.world().api_is_away_until = Duration::MAX;
+    let join = new.step("kubeadm-join");
+    let End::Failed(why) = new.carry(&join) else { panic!("the join was repeated") };
+    assert_contains_all(&why, &["n1 was not reset", "`liftlock retry n1`"]);
+    assert!(new.twin.world().machine("n1").unwrap().disk.exists("/var/lib/etcd/member/snap/db".into()));
+
+    let now = new.twin.world().now();
+    new.twin.world().api_is_away_until = now + Duration::from_secs(20);
+    assert_eq!(new.carry(&join), End::Done);
 }
 
 #[test]

@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use camino::Utf8PathBuf;
 use liftlock_agent_engine::context::{Context, TimeSpent};
 use liftlock_agent_engine::step::{Observed, PreState, StepFailure, StepPolicy, StepRunner};
-use liftlock_agent_host::{HostResult, Layout, RuntimeEndpoint};
+use liftlock_agent_host::{HostError, HostResult, Layout, RuntimeEndpoint};
 use liftlock_agent_node::cluster_ca;
 use liftlock_agent_node::invitation::{Invitation, Invitations};
 use liftlock_proto::argv::{self, JOIN_CONFIGURATION, kubeadm_api_version};
@@ -23,7 +23,8 @@ use serde_json::{Map, Value, json};
 
 use super::kubeadm_reset;
 use crate::kubeadm::command::{Command, RETRY};
-use crate::kubeadm::traces::{has_cluster_files, has_traces};
+use crate::kubeadm::traces::{has_cluster_files, has_etcd_data, has_traces};
+use crate::progress::api::retry_transient;
 use crate::progress::mark::Mark;
 
 /// The file name of the cluster's CA.
@@ -108,6 +109,25 @@ impl KubeadmJoin {
         SecretString::from(Value::to_string(&configuration))
     }
 
+    /// `kubeadm reset` can remove the member of an interrupted join only while the API answers. Otherwise
+    /// it only deletes the member's data, which etcd may need to regain its quorum.
+    async fn wait_until_member_can_leave(&self, cx: &Context) -> Result<(), StepFailure> {
+        if !self.role.is_control_plane() || !cx.host.files.exists(&cx.host.layout.admin_kubeconfig()).await? {
+            return Ok(());
+        }
+        match retry_transient(cx, || cx.host.kube.kubeadm_config_version()).await {
+            Err(error @ HostError::Api { transient: true, .. }) if has_etcd_data(cx).await? => {
+                Err(StepFailure::Unproven(format!(
+                    "{0} was not reset after its interrupted join, because etcd may need its member. Cause: \
+                     {error}. Hint: Bring the cluster's API back, then run `liftlock retry {0}`",
+                    cx.node
+                )))
+            }
+            // No wait mends credentials that the interruption has damaged.
+            _ => Ok(()),
+        }
+    }
+
     async fn forget_configuration(cx: &Context) -> HostResult<()> {
         cx.host.files.remove_file(&cx.permit()?, &configuration_path(&cx.host.layout)).await
     }
@@ -163,6 +183,7 @@ impl StepRunner for KubeadmJoin {
             // the machine may have joined earlier and then been reset.
             Mark::remove(cx).await?;
             if has_traces(cx, self.role).await? {
+                self.wait_until_member_can_leave(cx).await?;
                 kubeadm_reset::reset(cx, self.role).await?;
             }
             cx.timed(TimeSpent::Wait, self.write_configuration(cx)).await?;
