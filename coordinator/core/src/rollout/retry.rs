@@ -9,6 +9,9 @@ use super::point_of_no_return::is_replaced;
 use super::{NodeState, Rollout, TransitionError};
 use crate::plan::blocked::drains;
 
+/// The words with which agents of every release refuse to roll back a new operating system.
+const REPLACED: &str = "its whole operating system was replaced";
+
 impl Rollout {
     /// Retries a node that failed, was rolled back, or has returned to the cluster.
     pub(super) fn retry(&mut self, node: &NodeName) -> Result<(), TransitionError> {
@@ -80,5 +83,6 @@ impl Rollout {
 /// back such a node, so a retry must continue the upgrade.
 fn may_be_replaced(planned: &PlannedNode, state: &NodeState) -> bool {
     let started = state.reached(planned).map_or(0, |reached| reached.saturating_add(1));
-    is_replaced(planned, started)
+    // A coordinator that was restored from a backup may not know how far the node had come.
+    is_replaced(planned, started) || state.failure().is_some_and(|failure| failure.contains(REPLACED))
 }

@@ -273,6 +273,11 @@ fn node_is_not_rolled_back_after_its_operating_system_was_replaced() {
     );
     let refused = [granted_rollback("n0", 2), ended("n0", 2, Some("the system was replaced")), retry("n0")];
     assert_eq!(orders(&after(&before, &refused)), [grant("n0", Purpose::Raise)], "no rollback can succeed");
+    let why = "cannot roll back n0: its whole operating system was replaced";
+    for (failure, purpose) in [(why, Purpose::Raise), ("no space", Purpose::RollBack)] {
+        let refused = [granted_rollback("n0", 2), ended("n0", 2, Some(failure)), retry("n0")];
+        assert_eq!(orders(&after(&failed_at("drain"), &refused)), [grant("n0", purpose)], "{failure}");
+    }
 }
 
 // Invariant: BACK-4
