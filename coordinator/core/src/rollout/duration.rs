@@ -116,11 +116,10 @@ fn medians<'a>(
     };
     for (planned, state) in earlier.into_iter().filter(alike).flat_map(Rollout::nodes) {
         if let NodeState::Raised { lease, ended_at_ms, timings } = state {
-            // Prefer the duration that the agent measured. The coordinator's timestamps are less
-            // reliable: it may have recorded the end of the lease late, and its clock may have been
-            // changed.
-            let measured_ms = Some(timings.lease_ms).filter(|measured| *measured > 0);
-            let lease_ms = measured_ms.unwrap_or_else(|| ended_at_ms.saturating_sub(lease.granted_at_ms));
+            // Either time can be far too long. The coordinator may have recorded the end late, and a
+            // clock may have jumped, as at a node's reboot. One such lease could outlast every window.
+            let measured_ms = [timings.lease_ms, ended_at_ms.saturating_sub(lease.granted_at_ms)];
+            let lease_ms = measured_ms.into_iter().filter(|measured| *measured > 0).min().unwrap_or(0);
             taken.entry((planned.role, planned.part())).or_default().push(lease_ms);
         }
     }
