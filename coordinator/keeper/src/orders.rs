@@ -476,7 +476,7 @@ impl State {
                 || self.not_yet_connected().any(is_lost)
                 || matches!(
                     self.holding.reason(),
-                    Some(Hold::Quorum { .. } | Hold::Skew { .. } | Hold::Silent(_))
+                    Some(Hold::Quorum { .. } | Hold::Skew { .. } | Hold::UndoWentOn(_) | Hold::Silent(_))
                 )
                 || self.missing_signatures(node, Purpose::RollBack, now_ms).is_some()
         };

@@ -67,7 +67,7 @@ impl From<&Hold> for Cause {
             | Hold::Quorum { .. }
             | Hold::Replacement(_)
             | Hold::Silent(_) => Self::Gate,
-            Hold::LateEdits { .. } | Hold::Skew { .. } => Self::Decision,
+            Hold::LateEdits { .. } | Hold::Skew { .. } | Hold::UndoWentOn(_) => Self::Decision,
             Hold::Budget(_) => Self::Budget,
             Hold::Hook(_) => Self::Hook,
         }

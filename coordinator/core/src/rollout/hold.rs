@@ -62,6 +62,8 @@ pub enum Hold {
         /// The workers with a newer kubelet, in words.
         ahead: String,
     },
+    /// The rollback of an undo would make a kubelet newer than an API server of this version.
+    UndoWentOn(KubernetesVersion),
     /// The Node no longer exists in the cluster.
     NodeGone(NodeName),
     /// The agent of this node is being upgraded.
@@ -182,6 +184,11 @@ impl fmt::Display for Hold {
                 "cannot take the control planes back to {earlier}, because a newer kubelet would stay on {ahead}. \
                  Cause: this rollout has not installed it. Hint: Run `liftlock abort` and then `liftlock undo`, \
                  which takes every node back"
+            ),
+            Self::UndoWentOn(version) => write!(
+                f,
+                "cannot bring the newer kubelets back, because a control plane has already gone back to {version}. \
+                 Hint: Run `liftlock abort`. Then finish with `liftlock undo`, or upgrade again"
             ),
             Self::Quorum { node, found } => write!(
                 f,

@@ -1,7 +1,7 @@
 //! Keeps a rollback from making an API server older than a kubelet.
 //!
 //! A rollback takes back only what the rollout has done. So a worker keeps its kubelet if it has joined,
-//! or was upgraded by hand, during the rollout.
+//! or was upgraded by hand, during the rollout. And the rollback of an undo brings newer kubelets back.
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::version::KubernetesVersion;
@@ -10,17 +10,37 @@ use super::hold::Hold;
 use super::{Kind, NodeState, Rollout};
 use crate::cluster::ClusterReport;
 use crate::lists::listed_if_any;
+use crate::plan::stop_kind::StopKind;
+use crate::plan::undo::Stage;
 
 impl Rollout {
-    /// Why the control planes that wait for their rollback must not go back. A worker that the rollout
+    /// Why the nodes that wait for their rollback must not go back. A worker that the rollout
     /// has changed counts only after its own rollback.
     pub fn rollback_skew(&self, report: &ClusterReport) -> Option<Hold> {
         self.nodes_that_are(&[Kind::ToRollBack])
             .find_map(|(planned, _)| self.rollback_skew_of(&planned.name, report))
     }
 
-    /// Like [`Self::rollback_skew`], if `node` is one of these control planes.
+    /// Like [`Self::rollback_skew`], if `node` is one of them.
     pub fn rollback_skew_of(&self, node: &NodeName, report: &ClusterReport) -> Option<Hold> {
+        self.kubelets_ahead_of(node, report).or_else(|| self.api_servers_behind(node, report))
+    }
+
+    /// A coordinator that was restored from a backup may not know that its undo has reached the control
+    /// planes.
+    fn api_servers_behind(&self, node: &NodeName, report: &ClusterReport) -> Option<Hold> {
+        let (StopKind::Undo(Stage::Kubelets), (_, NodeState::ToRollBack { .. })) =
+            (self.plan.stop_kind(), self.node(node)?)
+        else {
+            return None;
+        };
+        let configured = report.cluster.iter().map(|cluster| cluster.kubeadm_config_version);
+        let running = report.nodes.values().filter_map(|node| node.agent.as_ref()?.control_plane_version);
+        let oldest = configured.chain(running).min()?;
+        (oldest.minor < self.api_servers_before?.minor).then_some(Hold::UndoWentOn(oldest))
+    }
+
+    fn kubelets_ahead_of(&self, node: &NodeName, report: &ClusterReport) -> Option<Hold> {
         let earlier = self.earlier_minor_of(node)?;
         let ahead = report.nodes.iter().filter(|(name, node)| {
             let kubelet = node.object.as_ref().and_then(|object| object.kubelet_version);
