@@ -228,9 +228,7 @@ impl Site {
         node.stopped_until = None;
         node.back = Some((self.now + away, what));
         self.network.process_ended(name, what.cuts_power());
-        if what.cuts_power() {
-            self.twin.world().strike(name, Fault::PowerFails);
-        }
+        self.twin.world().strike(name, if what.cuts_power() { Fault::PowerFails } else { Fault::AgentDies });
         self.invariants.log(|| format!("{name}: {what:?} has ended, and starts again after {away:?}"));
     }
 

@@ -59,9 +59,16 @@ fn rollout_recovers_automatically_from_a_crash_at_any_point() {
 ///   learned that one had started.
 /// - `22_871`: kubeadm was killed, and ran again in the same second. It made no new copy, so its change
 ///   of the kubelet's configuration passed for an operator's, and the rollback kept it.
-const LESSONS: [u64; 21] = [
+/// - `37_387`: A restored coordinator did not know that a node's system had been replaced, so each
+///   retry repeated a rollback that the agent refuses.
+/// - `39_571`: A half-joined control plane was reset while etcd had no quorum, and its member stayed.
+/// - `59_892`: A simulated detour outlived an agent that was killed between two changes.
+/// - `67_625`: A node's clock jumped during its lease, and no window was long enough for the next one.
+/// - `75_226`: A restored coordinator rolled back the kubelets of an undo that had already lowered an
+///   API server.
+const LESSONS: [u64; 26] = [
     7_009_532, 19_330, 36_574, 2_432, 435, 566, 3_152, 3_106, 2_254, 2_659, 2_770, 3_592, 4_448, 5_146,
-    6_180, 6_220, 6_344, 14_408, 16_058, 15_372, 22_871,
+    6_180, 6_220, 6_344, 14_408, 16_058, 15_372, 22_871, 37_387, 39_571, 59_892, 67_625, 75_226,
 ];
 
 #[test]
