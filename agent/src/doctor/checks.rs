@@ -114,11 +114,20 @@ async fn disk(host: &Host, is_control_plane: bool, node: &NodeName) -> Check {
         Ok(missing) if missing.is_empty() => {
             Check::passed(NAME, "the disks have enough free space for an upgrade")
         }
-        Ok(missing) => Check::failed(
-            NAME,
-            format!("the disks have too little free space for an upgrade: {}", missing.join("; ")),
-            format!("free some space. `liftlock backups prune {node} --keep 1` removes old backups"),
-        ),
+        Ok(missing) => {
+            let missing = missing.join("; ");
+            // Backups on another file system are worth more than the space that they would not free.
+            let fix = if missing.contains(host.layout.backups().as_str()) {
+                format!("free some space. `liftlock backups prune {node} --keep 1` removes old backups")
+            } else {
+                "free some space there".to_owned()
+            };
+            Check::failed(
+                NAME,
+                format!("the disks have too little free space for an upgrade: {missing}"),
+                fix,
+            )
+        }
         Err(error) => Check::failed(NAME, format!("cannot measure the free disk space. Cause: {error}"), ""),
     }
 }
@@ -236,9 +245,13 @@ mod tests {
             machine.packages.remove("kubeadm");
         });
         let found = problems(&twin, "w1");
-        let [(disk, prune), (kubeadm, install)] = found.as_slice() else { panic!("{found:?}") };
+        let [(disk, free), (kubeadm, install)] = found.as_slice() else { panic!("{found:?}") };
         assert_eq!((disk.as_str(), kubeadm.as_str()), ("disk", "kubeadm"));
+        assert_eq!((free.as_str(), install.as_str()), ("free some space there", "install kubeadm on w1"));
+        twin.world().change("w1", |machine| {
+            machine.mounts.insert("/etc".into(), Space { free: 0, total: 1 << 30, device: 8 });
+        });
+        let (_, prune) = problems(&twin, "w1").remove(0);
         assert!(prune.contains("`liftlock backups prune w1 "), "{prune}");
-        assert_eq!(install, "install kubeadm on w1");
     }
 }
