@@ -42,6 +42,8 @@ main() {
     for program in curl ssh-keygen tar; do
         command -v "$program" > /dev/null || fail "this machine has no $program. Hint: Install it"
     done
+    # ssh-keygen would fail, which must not look like a forged release.
+    id -un > /dev/null 2>&1 || fail "ssh-keygen cannot check the release's signature, because the user $(id -u) has no name. Hint: Add the user to /etc/passwd"
     archive=liftlock-$VERSION-$(uname -s | tr '[:upper:]' '[:lower:]')-$(uname -m | sed s/arm64/aarch64/).tar.gz
     folder=${LIFTLOCK_BIN:-$HOME/.local/bin}
     settings=${XDG_CONFIG_HOME:-$HOME/.config}/liftlock
