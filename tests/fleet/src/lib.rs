@@ -115,6 +115,8 @@ pub struct Terms {
     pub catalogue: bool,
     /// The coordinator's setting `on-node`: the node on which the coordinator runs.
     pub on_node: Option<&'static str>,
+    /// Whether `api-detour` is off. A simulated node has no nftables, so plans otherwise warn about it.
+    pub without_detour: bool,
     /// Whether the agents serve metrics.
     pub metrics: bool,
     /// How many of the operators in [`keys::SIGNERS`] must sign a plan before the agents run it.
@@ -285,7 +287,12 @@ impl Fleet {
             };
             let ended = self.coordinator.as_mut().is_none_or(|process| !process.runs());
             if ended || tokio::time::Instant::now() > end {
-                bail!("the coordinator does not answer: {failure:#}\n{}", self.log_of("coordinator"));
+                let what = if ended {
+                    "has ended. Its log says why".to_owned()
+                } else {
+                    format!("does not answer: {failure:#}")
+                };
+                bail!("the coordinator {what}\n{}", self.log_of("coordinator"));
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -358,6 +365,7 @@ impl Fleet {
         // Keep the top-level settings first. In TOML, a setting after a `[table]` header belongs to
         // that table.
         let tables = [
+            (self.terms.without_detour, "api-detour = false\n".to_owned()),
             (self.terms.metrics, metrics),
             (self.terms.offline, format!("[packages]\ndirectory = \"{OFFLINE}\"\n")),
             (self.terms.hooks, format!("[hooks.note]\ncommand = [\"{NOTE}\"]\n")),

@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use liftlock_core::plan::minors::minors;
 use liftlock_fleet::binaries::Binaries;
-use liftlock_fleet::{Fleet, free_port};
+use liftlock_fleet::{Fleet, Terms, free_port};
 use liftlock_proto::version::KubernetesVersion;
 use liftlock_standin::cluster::Shape;
 use liftlock_standin::fault::{Fault, Point};
@@ -119,7 +119,7 @@ async fn start(releases: Releases, delays: Delays) -> Result<(Fleet, u16)> {
         is_complete: true,
         ..Shape::new(3, 2)
     };
-    let mut fleet = Fleet::start(&shape).await?;
+    let mut fleet = Fleet::start_on(&shape, Terms { without_detour: true, ..Terms::default() }).await?;
     let (page, metrics) = (free_port()?, free_port()?);
     fleet
         .reconfigure_coordinator(&format!(

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use liftlock_fleet::Fleet;
 use liftlock_fleet::binaries::Binaries;
 use liftlock_fleet::proofs;
+use liftlock_fleet::{Fleet, Terms};
 use liftlock_proto::plan::{Plan, Role};
 use liftlock_proto::v1::{GetRequest, NodePhase, Rollout, RolloutNode, RolloutPhase};
 use liftlock_proto::version::KubernetesVersion;
@@ -39,7 +39,8 @@ pub(super) async fn run(narrator: &Narrator, delays: Delays) -> Result<Report> {
     let start = Instant::now();
     narrator.heading("Starting a simulated cluster of 3 control planes and 3 workers");
     let shape = Shape { version: FROM, offered: vec![TO], delays, ..Shape::new(3, 3) };
-    let mut fleet = Fleet::without_agents(&shape).await?;
+    let mut fleet =
+        Fleet::without_agents_on(&shape, Terms { without_detour: true, ..Terms::default() }).await?;
     add_shop(&fleet.cluster).await?;
     fleet.cluster.cordon(CORDONED, true);
     narrator.line(&format!(
