@@ -6,7 +6,7 @@ use super::*;
 #[test]
 fn control_planes_are_asked_for_facts_until_one_can_create_the_credentials() {
     let coordinator = Coordinator::new();
-    let (mut cp1, mut n1) = (coordinator.connect("cp1"), coordinator.connect("n1"));
+    let [mut cp1, mut n1, _w1] = ["cp1", "n1", "w1"].map(|node| coordinator.connect(node));
     let (policy, to_version) = (Policy::default(), KubernetesVersion::new(1, 30, 4));
     let nodes = vec![
         planned("n1", Role::Worker, join(Role::Worker, to_version, &policy)),
@@ -16,6 +16,7 @@ fn control_planes_are_asked_for_facts_until_one_can_create_the_credentials() {
     let rollout = Rollout { nodes: vec![NodeState::Prepared; 2].into(), ..started };
     let change = Change { rollouts: [(1, rollout)].into(), ..Change::default() };
     coordinator.keeper.commit(&mut coordinator.keeper.lock(), change).unwrap();
+    coordinator.keeper.recheck_rollout();
     cp1.reports(&coordinator, |facts| facts.cluster = None);
     let fencing_token = n1.grants().pop().unwrap().fencing_token;
     let ask = FromAgent::AskToJoin(v1::AskToJoin { fencing_token, ..v1::AskToJoin::default() });
