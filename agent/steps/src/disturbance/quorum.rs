@@ -111,7 +111,11 @@ async fn check_external(cx: &Context) -> Result<(), StepFailure> {
 }
 
 /// Repeats `check` until it passes or refuses, for at most [`OPENS_WITHIN`].
-async fn wait_until<Check>(cx: &Context, goal: &str, check: impl Fn() -> Check) -> Result<(), StepFailure>
+pub(crate) async fn wait_until<Check>(
+    cx: &Context,
+    goal: &str,
+    check: impl Fn() -> Check,
+) -> Result<(), StepFailure>
 where
     Check: Future<Output = Result<(), StepFailure>>,
 {

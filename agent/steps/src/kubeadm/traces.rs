@@ -2,7 +2,7 @@
 
 use liftlock_agent_engine::context::Context;
 use liftlock_agent_host::HostResult;
-use liftlock_agent_node::static_pod;
+use liftlock_agent_node::{control_plane_folders, static_pod};
 use liftlock_proto::plan::Role;
 
 /// Whether /etc/kubernetes on this machine contains a cluster's files, such as `kubelet.conf`. Such
@@ -18,9 +18,11 @@ pub(crate) async fn has_cluster_files(cx: &Context) -> HostResult<bool> {
     static_pod::any(files.as_ref(), layout).await
 }
 
-/// Whether the folder in which `kubeadm join` starts an etcd member has any content.
+/// Whether etcd's data folder has any content. Without etcd's manifest, that is kubeadm's default.
 pub(crate) async fn has_etcd_data(cx: &Context) -> HostResult<bool> {
-    Ok(!cx.host.files.list(&cx.host.layout.at("/var/lib/etcd")).await?.is_empty())
+    let (files, layout) = (cx.host.files.as_ref(), &cx.host.layout);
+    let folder = control_plane_folders::etcd(files, layout).await?.data;
+    Ok(!files.list(&layout.at(folder.as_str())).await?.is_empty())
 }
 
 /// Whether this machine has leftover files from a Kubernetes cluster. On a control plane, etcd's

@@ -136,21 +136,67 @@ fn adding_or_removing_a_node_can_continue_after_any_interruption() {
     }
 }
 
+const ETCD_DATABASE: &str = "/var/lib/etcd/member/snap/db";
+
+/// A control plane whose join was interrupted after its etcd member had started.
+fn half_joined() -> Leased {
+    let mut new = lease(&with_machine(), "n1", joining(Role::ControlPlane));
+    new.carry_until("verify-control-plane");
+    new.meddle(|machine| machine.disk.put("/var/lib/liftlock/join.yaml", "{}", 0o600));
+    new
+}
+
+fn stop(twin: &Twin, node: &str) {
+    twin.world().change(node, |machine| (machine.containers.clear(), machine.kubelet = None));
+}
+
+fn assert_keeps_member(leased: &mut Leased, step: &str, database: &str) {
+    let End::Failed(why) = leased.carry(&leased.step(step)) else { panic!("n1 was reset") };
+    assert_contains_all(&why, &["n1 was not reset", "`liftlock retry n1`"]);
+    assert!(leased.read(database).is_some());
+}
+
 // Invariant: REPLACE-1
 #[test]
 fn member_of_an_interrupted_join_keeps_its_data_while_the_api_is_away() {
-    let mut new = lease(&with_machine(), "n1", joining(Role::ControlPlane));
-    new.carry_until("verify-control-plane");
-    new.twin.world().change("n1", |machine| machine.disk.put("/var/lib/liftlock/join.yaml", "{}", 0o600));
+    let mut new = half_joined();
+    stop(&new.twin, "n1");
     new.twin.world().api_is_away_until = Duration::MAX;
-    let join = new.step("kubeadm-join");
-    let End::Failed(why) = new.carry(&join) else { panic!("the join was repeated") };
-    assert_contains_all(&why, &["n1 was not reset", "`liftlock retry n1`"]);
-    assert!(new.twin.world().machine("n1").unwrap().disk.exists("/var/lib/etcd/member/snap/db".into()));
+    assert_keeps_member(&mut new, "kubeadm-join", ETCD_DATABASE);
 
     let now = new.twin.world().now();
     new.twin.world().api_is_away_until = now + Duration::from_secs(20);
-    assert_eq!(new.carry(&join), End::Done);
+    assert_eq!(new.carry(&new.step("kubeadm-join")), End::Done);
+}
+
+// Invariant: REPLACE-1
+#[test]
+fn member_without_a_quorum_keeps_its_data_in_another_folder_and_without_credentials() {
+    let (mut new, database) = (half_joined(), "/data/etcd/member/snap/db");
+    let manifest = "/etc/kubernetes/manifests/etcd.yaml";
+    let moved = new.read(manifest).unwrap().replace("/var/lib/etcd", "/data/etcd");
+    for node in ["cp2", "cp3", "n1"] {
+        stop(&new.twin, node);
+    }
+    new.meddle(|machine| {
+        machine.disk.put(manifest, &moved, 0o600);
+        machine.disk.put(database, "data", 0o600);
+        machine.disk.remove_tree("/var/lib/etcd".into());
+        machine.disk.remove("/etc/kubernetes/admin.conf".into());
+    });
+    assert_keeps_member(&mut new, "kubeadm-join", database);
+}
+
+// Invariant: REPLACE-1
+#[test]
+fn member_on_which_the_quorum_hangs_outlasts_a_repeated_join_and_a_rollback() {
+    let mut new = half_joined();
+    stop(&new.twin, "cp3");
+    assert!(new.twin.world().api_is_up());
+    assert_keeps_member(&mut new, "kubeadm-join", ETCD_DATABASE);
+
+    let mut back = lease(&new.twin, "n1", vec![Step::KubeadmReset { role: Role::ControlPlane }]);
+    assert_keeps_member(&mut back, "kubeadm-reset", ETCD_DATABASE);
 }
 
 #[test]
@@ -261,7 +307,7 @@ fn control_plane_stays_if_another_etcd_member_fails_during_its_drain() {
     let mut leased = lease(&twin, "cp3", leaving(Role::ControlPlane));
     leased.steps.insert(1, Step::EtcdSnapshot {});
     leased.carry_until("kubeadm-reset");
-    twin.world().change("n1", |machine| (machine.containers.clear(), machine.kubelet = None));
+    stop(&twin, "n1");
     let changes = leased.changes();
     assert_contains_all(&leased.fail("kubeadm-reset"), &["etcd member n1 is not healthy"]);
     assert_eq!(leased.changes(), changes);

@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use camino::Utf8PathBuf;
 use liftlock_agent_engine::context::{Context, TimeSpent};
 use liftlock_agent_engine::step::{Observed, PreState, StepFailure, StepPolicy, StepRunner};
-use liftlock_agent_host::{HostError, HostResult, Layout, RuntimeEndpoint};
+use liftlock_agent_host::{HostResult, Layout, RuntimeEndpoint};
 use liftlock_agent_node::cluster_ca;
 use liftlock_agent_node::invitation::{Invitation, Invitations};
 use liftlock_proto::argv::{self, JOIN_CONFIGURATION, kubeadm_api_version};
@@ -21,9 +21,9 @@ use liftlock_proto::version::KubernetesVersion;
 use secrecy::{ExposeSecret, SecretString};
 use serde_json::{Map, Value, json};
 
-use super::kubeadm_reset;
+use super::{kubeadm_reset, spare_member};
 use crate::kubeadm::command::{Command, RETRY};
-use crate::kubeadm::traces::{has_cluster_files, has_etcd_data, has_traces};
+use crate::kubeadm::traces::{has_cluster_files, has_traces};
 use crate::progress::api::retry_transient;
 use crate::progress::mark::Mark;
 
@@ -109,23 +109,17 @@ impl KubeadmJoin {
         SecretString::from(Value::to_string(&configuration))
     }
 
-    /// `kubeadm reset` can remove the member of an interrupted join only while the API answers. Otherwise
-    /// it only deletes the member's data, which etcd may need to regain its quorum.
-    async fn wait_until_member_can_leave(&self, cx: &Context) -> Result<(), StepFailure> {
-        if !self.role.is_control_plane() || !cx.host.files.exists(&cx.host.layout.admin_kubeconfig()).await? {
-            return Ok(());
-        }
-        match retry_transient(cx, || cx.host.kube.kubeadm_config_version()).await {
-            Err(error @ HostError::Api { transient: true, .. }) if has_etcd_data(cx).await? => {
-                Err(StepFailure::Unproven(format!(
-                    "{0} was not reset after its interrupted join, because etcd may need its member. Cause: \
-                     {error}. Hint: Bring the cluster's API back, then run `liftlock retry {0}`",
-                    cx.node
-                )))
+    /// Removes what an interrupted join has left.
+    async fn reset(&self, cx: &Context) -> Result<(), StepFailure> {
+        if self.role.is_control_plane() {
+            if cx.host.files.exists(&cx.host.layout.admin_kubeconfig()).await? {
+                // kubeadm needs the API to remove even a member that has no data yet. If the API stays
+                // away, the next wait decides.
+                retry_transient(cx, || cx.host.kube.kubeadm_config_version()).await.ok();
             }
-            // No wait mends credentials that the interruption has damaged.
-            _ => Ok(()),
+            spare_member::wait(cx).await?;
         }
+        kubeadm_reset::reset(cx, self.role).await
     }
 
     async fn forget_configuration(cx: &Context) -> HostResult<()> {
@@ -183,8 +177,7 @@ impl StepRunner for KubeadmJoin {
             // the machine may have joined earlier and then been reset.
             Mark::remove(cx).await?;
             if has_traces(cx, self.role).await? {
-                self.wait_until_member_can_leave(cx).await?;
-                kubeadm_reset::reset(cx, self.role).await?;
+                self.reset(cx).await?;
             }
             cx.timed(TimeSpent::Wait, self.write_configuration(cx)).await?;
         }

@@ -13,6 +13,7 @@ use liftlock_agent_node::control_plane_folders;
 use liftlock_proto::argv;
 use liftlock_proto::plan::Role;
 
+use super::spare_member;
 use crate::components::kubelet;
 use crate::disturbance::Disturbance;
 use crate::disturbance::quorum::Quorum;
@@ -74,9 +75,9 @@ impl StepRunner for KubeadmReset {
         })
     }
 
-    /// The drain may have taken long, and kubeadm deletes this member's data even if etcd cannot spare
-    /// it. So all members must still be healthy. This is asked only once, because a reset that has begun
-    /// must end. A machine whose join is rolled back has taken no snapshot, and need not be healthy.
+    /// The drain may have taken long, so all members must still be healthy. This is asked only once,
+    /// because the reset itself ends that. A machine whose join is rolled back has taken no snapshot,
+    /// and need not be healthy.
     async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
         if ETCD_SNAPSHOT.has_started(cx) {
             // The step `etcd-quorum-gate` has judged the number of members.
@@ -88,6 +89,9 @@ impl StepRunner for KubeadmReset {
 
     async fn run(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         if self.role.is_control_plane() {
+            if !command(cx, self.role).await?.is_there(cx).await? {
+                spare_member::wait(cx).await?;
+            }
             cx.reporter.line(cx.step, "kubeadm reset will begin by removing this node's etcd member");
         }
         Disturbance::Departure.forward(cx, None, Box::pin(reset(cx, self.role))).await?;

@@ -4,3 +4,4 @@ pub(crate) mod delete_node;
 pub(crate) mod kubeadm_join;
 pub(crate) mod kubeadm_reset;
 pub(crate) mod remove_etcd_member;
+mod spare_member;
