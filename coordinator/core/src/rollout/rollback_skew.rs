@@ -8,7 +8,7 @@ use liftlock_proto::version::KubernetesVersion;
 
 use super::hold::Hold;
 use super::{Kind, NodeState, Rollout};
-use crate::cluster::ClusterReport;
+use crate::cluster::{ClusterReport, NodeReport};
 use crate::lists::listed_if_any;
 use crate::plan::stop_kind::StopKind;
 use crate::plan::undo::Stage;
@@ -29,15 +29,11 @@ impl Rollout {
     /// A coordinator that was restored from a backup may not know that its undo has reached the control
     /// planes.
     fn api_servers_behind(&self, node: &NodeName, report: &ClusterReport) -> Option<Hold> {
-        let (StopKind::Undo(Stage::Kubelets), (_, NodeState::ToRollBack { .. })) =
-            (self.plan.stop_kind(), self.node(node)?)
-        else {
-            return None;
-        };
+        let later = self.later_minor_of(node)?;
         let configured = report.cluster.iter().map(|cluster| cluster.kubeadm_config_version);
-        let running = report.nodes.values().filter_map(|node| node.agent.as_ref()?.control_plane_version);
-        let oldest = configured.chain(running).min()?;
-        (oldest.minor < self.api_servers_before?.minor).then_some(Hold::UndoWentOn(oldest))
+        let installed = report.nodes.values().flat_map(NodeReport::control_plane_versions);
+        let oldest = configured.chain(installed).min()?;
+        (oldest.minor < later.minor).then_some(Hold::UndoWentOn(oldest))
     }
 
     fn kubelets_ahead_of(&self, node: &NodeName, report: &ClusterReport) -> Option<Hold> {
@@ -55,8 +51,20 @@ impl Rollout {
     /// who has accepted an outage does not wait for them, unless the last ones show a skew.
     pub fn rollback_needs_facts(&self, node: &NodeName, report: &ClusterReport) -> bool {
         self.rollback_needs_quorum(node, report)
-            || self.earlier_minor_of(node).is_some() && !self.despite_quorum.contains(node)
+            || self.earlier_minor_of(node).or_else(|| self.later_minor_of(node)).is_some()
+                && !self.despite_quorum.contains(node)
             || self.rollback_skew_of(node, report).is_some()
+    }
+
+    /// The version that the API servers must still have, if this node waits to get a kubelet of a later
+    /// minor back.
+    fn later_minor_of(&self, node: &NodeName) -> Option<KubernetesVersion> {
+        let (StopKind::Undo(Stage::Kubelets), (_, NodeState::ToRollBack { .. })) =
+            (self.plan.stop_kind(), self.node(node)?)
+        else {
+            return None;
+        };
+        self.api_servers_before.filter(|later| later.minor > self.plan.to_version.minor)
     }
 
     /// The version to which this control plane waits to return, if it is of an earlier minor.

@@ -1,10 +1,11 @@
 use liftlock_proto::plan::PlanKind;
 
 use super::*;
-use crate::fixtures::{cluster_at, order, rules, version};
+use crate::fixtures::{after, cluster_at, ended, granted, name, order, ready, rollback, rules, version};
 use crate::plan::catalogue::OPEN;
 use crate::plan::path::{Path, make_path, make_stop};
 use crate::plan::stop_kind::StopKind;
+use crate::rollout::hold::Hold;
 
 fn upgraded_to(minor: u16) -> (ClusterReport, Policy) {
     let mut report = cluster_at(minor);
@@ -43,6 +44,23 @@ fn all_kubelets_go_back_before_the_first_api_server_and_etcd_comes_last() {
     assert_eq!(make_stop(&report, version(33), None, &policy, &OPEN).unwrap(), path.onward[1]);
     report.run_etcd("3.5.32");
     assert_eq!(rules(&make_path(&report, version(33), &policy, &OPEN).unwrap_err()), ["nothing-to-do"]);
+}
+
+// Invariant: UNDO-1
+#[test]
+fn newer_kubelet_returns_only_if_the_control_planes_report_that_they_are_still_new() {
+    let (mut report, policy) = upgraded_to(33);
+    let undo =
+        ready(make_path(&report, version(32), &policy, &OPEN).unwrap().first).with_api_servers(&report);
+    let (back, w1) = (after(&undo, &[granted("w1", 1), ended("w1", 1, None), rollback("w1")]), name("w1"));
+    assert!(back.rollback_needs_facts(&w1, &ClusterReport::default()));
+    assert_eq!(back.rollback_skew_of(&w1, &report), None);
+
+    // The manifests tell the version while the API is away.
+    report.cluster = None;
+    let cp1 = report.agent_mut("cp1");
+    (cp1.control_plane_version, cp1.controllers_version) = (None, Some(version(32)));
+    assert_eq!(back.rollback_skew_of(&w1, &report), Some(Hold::UndoWentOn(version(32))));
 }
 
 #[test]
