@@ -41,6 +41,8 @@ fn of_node(node: &PlannedNode, report: &ClusterReport, has_others: bool) -> Vec<
     let is = |limit| findings.limits.contains(&limit);
     let runtime = report.object(&node.name).map(|object| object.container_runtime.as_str());
     let is_rehearsed = findings.rehearses && has(|step| matches!(step, Step::InstallKubeadm { .. }));
+    // A control plane that only cleans up after a node that has left keeps its API server.
+    let stops_one_of_several = has_others && !has(|step| matches!(step, Step::DeleteNode { .. }));
     let lost = format!(
         "A reboot of {NODES} can lose {}, because no file in sysctl.d or modules-load.d asks for it.",
         listed(&findings.lost_at_boot)
@@ -56,11 +58,11 @@ fn of_node(node: &PlannedNode, report: &ClusterReport, has_others: bool) -> Vec<
             "What you change on {nodes} during the step `redeploy` is erased with the old system.",
         ),
         (
-            has_others && is(NodeLimit::NoDetour),
+            stops_one_of_several && is(NodeLimit::NoDetour),
             "Requests to the API can fail on {nodes}, where the package nftables is missing.",
         ),
         (
-            has_others && is(NodeLimit::KubeVip),
+            stops_one_of_several && is(NodeLimit::KubeVip),
             "kube-vip's address must move at least once, which breaks the open connections to it.",
         ),
         (

@@ -9,7 +9,7 @@ use super::point_of_no_return::is_replaced;
 use super::{NodeState, Rollout, TransitionError};
 use crate::plan::blocked::drains;
 
-/// The words with which agents of every release refuse to roll back a new operating system.
+/// The words with which an agent refuses to roll back a new operating system. Released agents use them too.
 const REPLACED: &str = "its whole operating system was replaced";
 
 impl Rollout {

@@ -3,9 +3,10 @@ use liftlock_proto::v1::NodeLimit;
 
 use super::*;
 use crate::cluster::RuntimeOffer;
-use crate::fixtures::{cluster_at, order, rules, version};
+use crate::fixtures::{self, cluster_at, order, rules, version};
 use crate::plan::catalogue::OPEN;
 use crate::plan::path::{Path, make_path};
+use crate::plan::sequence::end_memberships;
 use crate::plan::{coordinator_node, limits};
 
 /// w1 asks for a reboot, and only w2 has containerd 1.x.
@@ -120,6 +121,9 @@ fn plan_names_only_the_limits_that_apply_to_its_nodes() {
     {
         assert!(notes(&report, "cp1").contains(part), "{part}");
     }
+    let steps = end_memberships(&[fixtures::name("w1")], Role::Worker, true);
+    let first = fixtures::plan(vec![fixtures::planned("cp1", Role::ControlPlane, steps)]);
+    assert_eq!(limits::notes(&Path { first, onward: Vec::new() }, &report), [""; 0]);
     report.use_readable_external_etcd();
     assert_eq!(
         notes(&report, "w1"),
