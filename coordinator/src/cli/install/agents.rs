@@ -21,8 +21,12 @@ pub(super) const PACKAGE: &str = "liftlock-agent";
 /// A join token is used at once. If `install` is killed before, it should not stay valid for long.
 const TOKEN_SECONDS: u32 = 600;
 
-/// How long a started agent may take to connect and to report its facts.
+/// How long a started agent may take to connect.
 const CONNECT_LIMIT: Duration = Duration::from_mins(1);
+
+/// How long it may take to connect and to report its facts. For those, it runs kubeadm and the
+/// package manager, which are slow on a busy node.
+const REPORT_LIMIT: Duration = Duration::from_mins(3);
 
 const PAUSE: Duration = Duration::from_millis(300);
 
@@ -125,20 +129,82 @@ pub(super) async fn wait_for(
     client: &mut Client,
     mut nodes: Vec<&NodeName>,
 ) -> Result<BTreeMap<NodeName, String>, CliError> {
-    let end = Instant::now() + CONNECT_LIMIT;
+    let began = Instant::now();
+    let mut failures = BTreeMap::new();
     loop {
         let known = client.list_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
-        let ready = known.into_iter().filter(|entry| entry.connected && entry.facts.is_some());
-        let ready: std::collections::BTreeSet<String> = ready.map(|entry| entry.name).collect();
-        nodes.retain(|name| !ready.contains(name.as_str()));
-        if nodes.is_empty() || Instant::now() >= end {
-            break;
+        let known: BTreeMap<&str, &NodeEntry> =
+            known.iter().map(|entry| (entry.name.as_str(), entry)).collect();
+        nodes.retain(|&name| match Start::of(known.get(name.as_str()).copied(), began.elapsed()) {
+            Start::Pending => true,
+            Start::Done => false,
+            Start::Failed(why) => {
+                failures.insert(name.clone(), why);
+                false
+            }
+        });
+        if nodes.is_empty() {
+            return Ok(failures);
         }
         sleep(PAUSE).await;
     }
-    let why = format!(
-        "the agent has not connected within {} s. Hint: See `journalctl -u liftlock-agent` on that node",
-        CONNECT_LIMIT.as_secs()
-    );
-    Ok(nodes.into_iter().map(|name| (name.clone(), why.clone())).collect())
+}
+
+/// How far a started agent has come.
+#[derive(Debug, PartialEq)]
+enum Start {
+    Pending,
+    Done,
+    Failed(String),
+}
+
+impl Start {
+    fn of(entry: Option<&NodeEntry>, waited: Duration) -> Self {
+        let (limit, problem) = match entry.filter(|entry| entry.connected) {
+            Some(entry) if entry.facts.is_some() => return Self::Done,
+            Some(_) => (REPORT_LIMIT, "is connected, but has not inspected its node"),
+            None => (CONNECT_LIMIT, "has not connected"),
+        };
+        if waited < limit {
+            return Self::Pending;
+        }
+        Self::Failed(format!(
+            "the agent {problem} within {} s. Hint: See `journalctl -u liftlock-agent` on that node",
+            limit.as_secs()
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use liftlock_proto::v1::NodeFacts;
+
+    use super::*;
+
+    fn failure(entry: Option<&NodeEntry>, waited: Duration) -> String {
+        match Start::of(entry, waited) {
+            Start::Failed(why) => why,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn connected_agent_gets_more_time_for_its_first_report() {
+        let mut entry = NodeEntry { connected: true, ..NodeEntry::default() };
+        assert_eq!(Start::of(Some(&entry), CONNECT_LIMIT), Start::Pending);
+        let why = failure(Some(&entry), REPORT_LIMIT);
+        assert!(why.contains("is connected, but has not inspected its node within 180 s"), "{why}");
+        entry.facts = Some(NodeFacts::default());
+        assert_eq!(Start::of(Some(&entry), REPORT_LIMIT), Start::Done);
+    }
+
+    #[test]
+    fn earlier_report_does_not_count_for_an_agent_that_is_away() {
+        let away = NodeEntry { facts: Some(NodeFacts::default()), ..NodeEntry::default() };
+        for entry in [None, Some(&away)] {
+            assert_eq!(Start::of(entry, Duration::ZERO), Start::Pending);
+            let why = failure(entry, CONNECT_LIMIT);
+            assert!(why.contains("has not connected within 60 s"), "{why}");
+        }
+    }
 }
