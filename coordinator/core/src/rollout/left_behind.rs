@@ -110,7 +110,7 @@ impl Rollout {
     /// Describes the work that an abort leaves unfinished on a joining machine. There are two
     /// cases:
     /// - The machine may have joined only partly.
-    /// - The machine has joined as a control plane, but the old node has not left yet.
+    /// - The machine has joined as a control plane, and the old node stays.
     fn half_joined(&self, planned: &PlannedNode, state: &NodeState, certificates: &str) -> Option<String> {
         let PlannedNode { name, role, .. } = planned;
         let joined = state.is_raised();
@@ -118,7 +118,6 @@ impl Rollout {
             return None;
         }
         let of_etcd = role.is_control_plane();
-        let replaces = self.nodes().any(|(other, state)| other.part() == Part::Leave && !state.is_raised());
         let leave = format!(
             "Hint: To remove {name} from the cluster, first run {}",
             self.leave(name, *role, certificates)
@@ -127,7 +126,7 @@ impl Rollout {
             // A worker that has joined completely needs no repair, because an additional worker
             // does no harm.
             (true, false) => None,
-            (true, true) if !replaces => None,
+            (true, true) if !self.old_control_plane_stays(name) => None,
             (true, true) => Some(format!(
                 "{name} has joined the cluster, but the node that it replaces has not been removed. \
                  Note: The extra etcd member may increase the quorum size. {leave}"
@@ -138,6 +137,15 @@ impl Rollout {
             )),
             (false, false) => Some(format!("{name} may have joined the cluster only partly. {leave}")),
         }
+    }
+
+    /// Whether the control plane that `new` replaces is whole, and no lease can still reset it.
+    /// Otherwise `new` is no extra member: an operator who removed it too would lose both.
+    fn old_control_plane_stays(&self, new: &NodeName) -> bool {
+        let mut later = self.nodes().skip_while(|(planned, _)| planned.name != *new);
+        later.find(|(old, _)| old.part() == Part::Leave && old.role.is_control_plane()).is_some_and(
+            |(old, state)| !state.is_raised() && state.lease().is_none() && !has_started_reset(old, state),
+        )
     }
 
     /// Describes an incomplete upgrade of etcd on a control plane. In this state, kubeadm-config
@@ -206,7 +214,11 @@ impl Rollout {
         let reset = argv::kubeadm_reset(role).join(" ");
         let commands = format!("`{reset}` on {name}. Then run `kubectl delete node {name}`");
         if role.is_control_plane() {
-            format!("{commands}. {}", self.remove_members(&[name], certificates))
+            format!(
+                "{commands}. Note: The reset deletes this etcd member's data, so run it only while all \
+                 other members are healthy. {}",
+                self.remove_members(&[name], certificates)
+            )
         } else {
             commands
         }
@@ -259,9 +271,9 @@ mod tests {
 
     use super::*;
     use crate::etcdctl::CERTIFICATES;
-    use crate::fixtures::{lease, name, plan, planned, version};
+    use crate::fixtures::{after, granted, lease, name, plan, planned, version};
     use crate::plan::sequence::{end_memberships, join, leave, under_lease};
-    use crate::rollout::{Progress, Timings};
+    use crate::rollout::{Event, Progress, Timings};
 
     fn raised() -> NodeState {
         NodeState::Raised { lease: lease(7), ended_at_ms: 1, timings: Timings::default() }
@@ -344,11 +356,26 @@ mod tests {
                 "`kubectl delete node cp2`",
             ],
         );
-        let leaves = leave(Role::ControlPlane, &Policy::default());
-        let half = replaces_cp2(raised(), failed_at(&leaves, "kubeadm-reset"), NodeState::Prepared);
-        let messages = half.left_behind(CERTIFICATES);
-        assert!(messages.iter().any(|one| one.starts_with("cp2 was only partly removed")), "{messages:?}");
         assert_eq!(replaces_cp2(raised(), raised(), raised()).left_behind(CERTIFICATES), [] as [&str; 0]);
+    }
+
+    // Invariant: BACK-3
+    #[test]
+    fn abort_never_tells_the_operator_to_reset_both_the_old_and_the_new_control_plane() {
+        let leaves = leave(Role::ControlPlane, &Policy::default());
+        let with = |old| replaces_cp2(raised(), old, NodeState::Prepared);
+        assert_one_message_with(
+            &with(failed_at(&leaves, "kubeadm-reset")),
+            &["cp2 was only partly removed", "--force` on cp2", "only while all other members are healthy"],
+        );
+        let drained = with(failed_at(&leaves, "drain")).left_behind(CERTIFICATES).join("\n");
+        assert!(drained.contains("--force` on cp4") && !drained.contains("--force` on cp2"), "{drained}");
+
+        // An abort lets a lease run to its end, which is the reset.
+        let mut leaving = with(NodeState::Prepared);
+        leaving.intent = Intent::Run;
+        let leaving = after(&leaving, &[granted("cp2", 8), Event::Aborted { at_ms: 9 }]);
+        assert_eq!(leaving.left_behind(CERTIFICATES), [] as [&str; 0]);
     }
 
     // Invariant: BACK-3
