@@ -7,7 +7,7 @@ use liftlock_proto::plan::PlannedNode;
 use liftlock_proto::step::Step;
 use liftlock_proto::v1::NodeLimit;
 
-use crate::cluster::ClusterReport;
+use crate::cluster::{ClusterReport, DISK_SPACE};
 use crate::lists::listed;
 use crate::plan::external_etcd;
 use crate::plan::path::Path;
@@ -36,7 +36,8 @@ fn reboots(node: &PlannedNode) -> bool {
 
 /// `has_others` says that the cluster has several control planes.
 fn of_node(node: &PlannedNode, report: &ClusterReport, has_others: bool) -> Vec<String> {
-    let Some(findings) = report.agent(&node.name).map(|agent| &agent.findings) else { return Vec::new() };
+    let Some(agent) = report.agent(&node.name) else { return Vec::new() };
+    let findings = &agent.findings;
     let has = |wanted: fn(&Step) -> bool| node.steps.iter().any(wanted);
     let is = |limit| findings.limits.contains(&limit);
     let runtime = report.object(&node.name).map(|object| object.container_runtime.as_str());
@@ -68,6 +69,12 @@ fn of_node(node: &PlannedNode, report: &ClusterReport, has_others: bool) -> Vec<
         (
             is(NodeLimit::NoProbe) && has(|step| matches!(step, Step::RestoreSchedulability {})),
             "No pod can try the network of {nodes}: this needs `staticPodPath` and an image named pause.",
+        ),
+        // The gate spares nodes that leave: they need less space, and a full disk may be why they leave.
+        (
+            has(|step| matches!(step, Step::BackUpNode { .. }))
+                && agent.obstacles_of(DISK_SPACE).next().is_some(),
+            "Disk space is short on {nodes}. If the backup does not fit, the rollout halts there.",
         ),
         (
             is_rehearsed && is(NodeLimit::Kms),

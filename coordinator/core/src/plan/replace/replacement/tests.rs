@@ -1,9 +1,11 @@
 use liftlock_proto::plan::PlanKind;
 
 use super::*;
+use crate::cluster::{DISK_SPACE, Obstacle};
 use crate::fixtures::{cluster_at, name, owned, version};
 use crate::plan::catalogue::OPEN;
-use crate::plan::path::make_path;
+use crate::plan::limits;
+use crate::plan::path::{Path, make_path};
 use crate::plan::planning::{is_sealed, make_plan};
 
 /// A change to the cluster that prevents the replacement of a node.
@@ -58,6 +60,19 @@ fn changes(plan: &Plan) -> Vec<String> {
     all.filter(|(_, step)| changes.contains(&step.name()))
         .map(|(node, step)| format!("{}: {}", node.name, step.name()))
         .collect()
+}
+
+#[test]
+fn full_disk_of_the_old_node_is_named_but_does_not_prevent_its_replacement() {
+    let mut report = report();
+    let full = Obstacle { rule: DISK_SPACE, message: "/ has 1 MiB free".to_owned() };
+    report.agent_mut("cp3").obstacles = Ok(vec![full]);
+    let notes = |old| {
+        let first = planned(&report, &policy(old, &[])).unwrap();
+        limits::notes(&Path { first, onward: Vec::new() }, &report).join("\n")
+    };
+    assert!(notes("cp3").starts_with("Disk space is short on cp3."), "{}", notes("cp3"));
+    assert_eq!(notes("w1"), "");
 }
 
 // Invariant: REPLACE-1
