@@ -286,7 +286,7 @@ impl Keeper {
         let state = self.lock();
         let (number, rollout) = state.require_rollout()?;
         state.refuse_unsigned_options(order)?;
-        state.refuse_unsafe_rollback(order)?;
+        state.refuse_unsafe_rollback(order, self.clock.unix_ms())?;
         state.refuse_outdated(order)?;
         let (event, _, text) = state.event_of(order, self.clock.unix_ms());
         let after = rollout.after(&event)?;
@@ -309,7 +309,7 @@ impl Keeper {
     pub fn order(&self, order: &Order, operator: &str) -> Result<()> {
         let mut state = self.lock();
         state.refuse_unsigned_options(order)?;
-        state.refuse_unsafe_rollback(order)?;
+        state.refuse_unsafe_rollback(order, self.clock.unix_ms())?;
         state.refuse_outdated(order)?;
         let (event, kind, text) = state.event_of(order, self.clock.unix_ms());
         // A repeated pause is not recorded, so that `status` keeps showing when the pause began.
@@ -403,17 +403,25 @@ impl State {
 
     /// Fails if the order is a rollback that would wait for etcd's quorum or break the version skew,
     /// by the last reports.
-    fn refuse_unsafe_rollback(&self, order: &Order) -> Result<()> {
+    fn refuse_unsafe_rollback(&self, order: &Order, now_ms: u64) -> Result<()> {
         if !matches!(order, Order::Rollback(_) | Order::RollbackDespiteOutage(_)) {
             return Ok(());
         }
         let report = self.facts.report();
         let ordered = self.require_rollout()?.1.after(&order.event(0).0)?;
         let outage = ordered.rollback_outage(report).filter(|_| matches!(order, Order::Rollback(_)));
-        ordered
-            .rollback_skew(report)
-            .or(outage)
-            .map_or(Ok(()), |why| Err(KeeperError::NotNow(why.to_string())))
+        // Right after a restart, silence says nothing about etcd, so nobody is told to accept an outage.
+        let unheard = ordered.plan.control_planes().iter().find(|node| report.agent(node).is_none());
+        let why = match (ordered.rollback_skew(report), outage, unheard) {
+            (None, Some(_), Some(node)) if self.sessions.awaits_agents(now_ms) => format!(
+                "cannot check etcd's quorum yet, because the coordinator has just started and {node}'s \
+                 agent has not reported. Hint: Repeat the command. Agents normally reconnect within \
+                 {MAX_RECONNECT_S} s"
+            ),
+            (Some(hold), ..) | (None, Some(hold), _) => hold.to_string(),
+            (None, None, _) => return Ok(()),
+        };
+        Err(KeeperError::NotNow(why))
     }
 
     /// Fails if the order resumes a rollout that later ones have overtaken. A restore brings such a

@@ -1,5 +1,7 @@
 //! Tests that a rollback keeps etcd's quorum.
 
+use liftlock_core::cluster::MAX_RECONNECT_S;
+
 use super::*;
 
 /// The control planes report that all members of etcd answer, except `silent`.
@@ -47,6 +49,15 @@ fn rollback_that_would_cost_the_quorum_needs_consent() {
     assert_fails(coordinator.keeper.order(&Order::Rollback(None), "alice"), &["no answer from cp3"]);
     coordinator.order(&Order::RollbackDespiteOutage(None));
     assert_eq!(agents[0].grants()[0].purpose(), v1::Purpose::RollBack);
+}
+
+#[test]
+fn restarted_coordinator_suggests_an_outage_only_after_the_agents_had_time_to_report() {
+    let coordinator = failed(OnFailure::Halt).0.restarted();
+    let refusal = || coordinator.keeper.order(&Order::Rollback(None), "alice").unwrap_err().to_string();
+    assert!(refusal().contains("has just started") && !refusal().contains("api-outage"), "{}", refusal());
+    coordinator.clock.pass(MAX_RECONNECT_S * 1000);
+    assert_has(&refusal(), &["--accept api-outage"]);
 }
 
 // Invariant: ETCD-1
