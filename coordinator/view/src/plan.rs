@@ -601,7 +601,8 @@ impl PlanView {
             }
             _ if self.undo.is_some() => {
                 format!(
-                    "No backup is restored, so today's data stays. `liftlock rollback` returns this stop to {}.",
+                    "No backup is restored, so today's data stays. Until its last node is done, `liftlock \
+                     rollback` returns this stop to {}.",
                     self.from_version
                 )
             }

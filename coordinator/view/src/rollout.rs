@@ -334,8 +334,11 @@ impl From<v1::Timings> for LeaseTime {
 }
 
 impl RolloutView {
-    /// A few words for each later stop.
+    /// A few words for each later stop. None follows an abort or a rollback.
     pub fn next_stops(&self) -> Vec<&str> {
+        if matches!(self.phase, RolloutPhase::Aborted | RolloutPhase::RolledBack) {
+            return Vec::new();
+        }
         if let Some(present) = self.undo {
             let later = Stage::ALL.into_iter().filter(|stage| *stage > present);
             return later.take(self.onward.len()).map(Stage::subject).collect();
@@ -515,6 +518,9 @@ impl RolloutView {
         let target = self.onward.last().map_or(&self.to_version, |stop| &stop.to_version);
         match self.phase { RolloutPhase::Halted => self.advice_on_halt(),
             RolloutPhase::Paused => "`liftlock resume` continues the rollout.".to_owned(),
+            RolloutPhase::RolledBack if self.undo == Some(Stage::Kubelets) => {
+                "The changes of this undo are rolled back. `liftlock undo` starts it again.".to_owned()
+            }
             RolloutPhase::Aborted | RolloutPhase::RolledBack if self.undo.is_some() => format!(
                 "The undo is not complete. `liftlock undo` continues it, and `liftlock apply {}` upgrades again.",
                 self.from_version
@@ -768,8 +774,8 @@ impl RolloutView {
                 "Copies of admin.conf, such as ~/.kube/config, keep their old expiry: copy it again\n",
             );
         }
-        if !self.onward.is_empty() {
-            let _ = writeln!(text, "Next stops: {}", self.next_stops().join(" → "));
+        if let stops @ [_, ..] = self.next_stops().as_slice() {
+            let _ = writeln!(text, "Next stops: {}", stops.join(" → "));
         }
         // If the rollout has halted because a node failed, do not print the reason here. The node's
         // failure is printed below the table.

@@ -6,6 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use liftlock_core::cluster::edits::{Edit, Fate};
 use liftlock_core::plan::blocked::with_on_blocked;
 use liftlock_core::plan::sequence::{prepare, under_lease};
+use liftlock_core::plan::undo::Stage;
 use liftlock_core::rollout::alerts::AlertFilter;
 use liftlock_core::rollout::conduct::Conduct;
 use liftlock_core::rollout::hooks::Hooks;
@@ -504,6 +505,16 @@ fn status_of_a_path_shows_the_current_stop_and_the_next_stops() {
     assert_snapshot!(render(&left, Format::Json, Paint::OFF).unwrap());
     let aborted = RolloutView::from(on_the_way(v1::RolloutPhase::Aborted, ""));
     assert!(aborted.advice().contains("liftlock plan v1.21.1"), "{}", aborted.advice());
+    assert!(!aborted.table(Paint::OFF).contains("Next stops"));
+}
+
+#[test]
+fn undo_is_half_done_only_if_the_rollback_has_left_an_earlier_stop() {
+    let mut back = RolloutView::from(on_the_way(v1::RolloutPhase::RolledBack, ""));
+    for (stage, advice) in [(Stage::Kubelets, "are rolled back"), (Stage::ControlPlanes, "is not complete")] {
+        back.undo = Some(stage);
+        assert!(back.advice().contains(advice), "{}", back.advice());
+    }
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use liftlock_proto::message;
 use liftlock_proto::name::NodeName;
-use liftlock_proto::plan::{OnFailure, PlannedNode, Purpose};
+use liftlock_proto::plan::{OnFailure, PlanKind, PlannedNode, Purpose};
 
 use super::Kind;
 use super::point_of_no_return::{etcd_may_have_new_minor, is_replaced};
@@ -70,11 +70,17 @@ impl Rollout {
         }
         let changes_members = self.plan.membership().is_some();
         if self.is_raised() && !changes_members {
-            return refused(format!(
-                "every node already runs {}, and only an incomplete upgrade can be rolled back. Hint: To \
-                 end the rollout at this version, run `liftlock abort`",
-                self.plan.to_version
-            ));
+            return refused(match self.plan.policy.kind {
+                PlanKind::Undo { from } => format!(
+                    "every node has finished this stop of the undo, and only an incomplete stop can be \
+                     rolled back. Hint: To return to {from}, run `liftlock abort`, and then `liftlock apply \
+                     {from}`"
+                ),
+                _ => format!(
+                    "every node already runs {to}, and only an incomplete upgrade can be rolled back. Hint: \
+                     To end the rollout at this version, run `liftlock abort`"
+                ),
+            });
         }
         if let Some((holder, lease)) = self.leased().next() {
             let wait = match self.phase() {

@@ -6,6 +6,7 @@ use crate::plan::catalogue::OPEN;
 use crate::plan::path::{Path, make_path, make_stop};
 use crate::plan::stop_kind::StopKind;
 use crate::rollout::hold::Hold;
+use crate::rollout::path_progress::PathProgress;
 
 fn upgraded_to(minor: u16) -> (ClusterReport, Policy) {
     let mut report = cluster_at(minor);
@@ -61,6 +62,20 @@ fn newer_kubelet_returns_only_if_the_control_planes_report_that_they_are_still_n
     let cp1 = report.agent_mut("cp1");
     (cp1.control_plane_version, cp1.controllers_version) = (None, Some(version(32)));
     assert_eq!(back.rollback_skew_of(&w1, &report), Some(Hold::UndoWentOn(version(32))));
+}
+
+#[test]
+fn refused_rollback_of_a_finished_stop_names_the_way_back() {
+    let (report, policy) = upgraded_to(33);
+    let path = make_path(&report, version(32), &policy, &OPEN).unwrap();
+    let mut undo = ready(path.first);
+    undo.path = PathProgress::first(&path.onward);
+    for (token, node) in (1..).zip(["w1", "w2", "cp1", "cp2", "cp3"]) {
+        undo = after(&undo, &[granted(node, token), ended(node, token, None)]);
+    }
+    let refused = undo.after(&rollback("cp3")).unwrap_err().to_string();
+    assert!(refused.contains(&format!("then `liftlock apply {}`", version(33))), "{refused}");
+    assert!(!refused.contains("already runs"), "{refused}");
 }
 
 #[test]
