@@ -216,7 +216,11 @@ impl Undo<'_> {
 
     fn refusals(&self, situation: &Situation<'_>) -> Vec<Refusal> {
         let (Sequence { from, to, policy }, gate) = (self.sequence, &gates::request::UNDO);
-        let present = self.cluster.kubeadm_config_version;
+        let configured = self.cluster.kubeadm_config_version;
+        // A restored coordinator may not know of a later rollout that has left one control plane ahead.
+        let installed = situation.nodes().filter_map(Candidate::agent);
+        let installed = installed.flat_map(|agent| [agent.control_plane_version, agent.controllers_version]);
+        let present = installed.flatten().filter(|one| one.minor > from.minor).max().unwrap_or(configured);
         if !is_possible(from, to) || present.minor > from.minor || present < to {
             return vec![refusal!(
                 gate,

@@ -123,6 +123,8 @@ fn undo_refuses_two_minors_new_systems_and_old_agents() {
     assert_eq!(refused(&report, 32, &Policy { redeploy: true, ..policy.clone() }), ["undo"]);
     report.agent_mut("w2").findings.downgrades = false;
     assert_eq!(refused(&report, 32, &policy), ["agent-too-old"]);
+    report.agent_mut("cp3").control_plane_version = Some(version(34));
+    assert_eq!(refused(&report, 32, &policy), ["undo"]);
 }
 
 #[test]
