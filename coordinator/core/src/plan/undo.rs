@@ -16,7 +16,7 @@ use liftlock_proto::plan::{Plan, PlannedNode, Policy, Role};
 use liftlock_proto::step::Step;
 use liftlock_proto::version::KubernetesVersion;
 
-use crate::cluster::{ClusterReport, ControlPlaneReport};
+use crate::cluster::{ClusterReport, ControlPlaneReport, NodeReport};
 use crate::plan::catalogue::Catalogue;
 use crate::plan::pipeline::{self, Draft};
 use crate::plan::refusal::Refusal;
@@ -166,7 +166,7 @@ pub(super) fn stops(
         let situation = Situation::new(report, to).with_catalogue(catalogue);
         situation.changing_all_but(&untouched(stages)).excusing(&unready)
     };
-    pipeline::admit(undo.refusals(&situation(&Stage::ALL)), policy)?;
+    pipeline::admit(undo.refusals(report, &situation(&Stage::ALL)), policy)?;
     let stops = Stage::ALL.into_iter().filter_map(|stage| undo.stop(stage, &situation(&[stage])));
     let mut plans = stops.collect::<Result<Vec<_>, _>>()?.into_iter();
     let nothing =
@@ -214,13 +214,12 @@ impl Undo<'_> {
         }
     }
 
-    fn refusals(&self, situation: &Situation<'_>) -> Vec<Refusal> {
+    fn refusals(&self, report: &ClusterReport, situation: &Situation<'_>) -> Vec<Refusal> {
         let (Sequence { from, to, policy }, gate) = (self.sequence, &gates::request::UNDO);
         let configured = self.cluster.kubeadm_config_version;
         // A restored coordinator may not know of a later rollout that has left one control plane ahead.
-        let installed = situation.nodes().filter_map(Candidate::agent);
-        let installed = installed.flat_map(|agent| [agent.control_plane_version, agent.controllers_version]);
-        let present = installed.flatten().filter(|one| one.minor > from.minor).max().unwrap_or(configured);
+        let installed = report.nodes.values().flat_map(NodeReport::control_plane_versions);
+        let present = installed.filter(|one| one.minor > from.minor).max().unwrap_or(configured);
         if !is_possible(from, to) || present.minor > from.minor || present < to {
             return vec![refusal!(
                 gate,
