@@ -224,7 +224,7 @@ impl Undo<'_> {
             return vec![refusal!(
                 gate,
                 "the cluster runs {present}, so it cannot go back from {from} to {to}. Note: Someone has changed its \
-                 version without Liftlock"
+                 version without Liftlock, or the coordinator was restored from a backup that lacks a later rollout"
             )];
         }
         if !policy.is_in_place() {

@@ -128,8 +128,9 @@ impl Rollout {
             (true, false) => None,
             (true, true) if !self.old_control_plane_stays(name) => None,
             (true, true) => Some(format!(
-                "{name} has joined the cluster, but the node that it replaces has not been removed. \
-                 Note: The extra etcd member may increase the quorum size. {leave}"
+                "{name} has joined the cluster, but the rollout has not removed the node that it replaces. \
+                 Note: The extra etcd member may increase the quorum size. If you have removed the old \
+                 node yourself, keep {name}. {leave}"
             )),
             (false, true) => Some(format!(
                 "{name} may have joined the cluster only partly. Note: It may have left an unhealthy etcd \
@@ -338,7 +339,7 @@ mod tests {
         );
         assert_one_message_with(
             &replaces_cp2(raised(), prepared(), prepared()),
-            &["The extra etcd member", "cp4"],
+            &["The extra etcd member", "removed the old node yourself, keep cp4"],
         );
         let before = replaces_cp2(failed_at(&joins, "install-kubeadm"), prepared(), prepared());
         assert_eq!(before.left_behind(CERTIFICATES), [] as [&str; 0], "it has not started to join");
