@@ -115,6 +115,13 @@ fn nodes_that_are_not_ready_go_first_and_alone_without_a_drain() {
 }
 
 #[test]
+fn undo_waits_for_a_silent_control_plane_because_it_may_be_a_minor_further() {
+    let (mut report, policy) = upgraded_to(33);
+    report.node_mut("cp3").agent = None;
+    assert_eq!(rules(&make_path(&report, version(32), &policy, &OPEN).unwrap_err()), ["node-without-agent"]);
+}
+
+#[test]
 fn undo_refuses_two_minors_new_systems_and_old_agents() {
     let (mut report, policy) = upgraded_to(33);
     let refused =
