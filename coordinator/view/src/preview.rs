@@ -3,7 +3,8 @@
 
 use std::fmt::Write as _;
 
-use liftlock_core::lists::{EXAMPLES, LONGEST_LIST, listed};
+use liftlock_core::lists::{EXAMPLES, LONGEST_LIST, listed, listed_if_any};
+use liftlock_core::plan::membership::removed_by;
 use liftlock_core::rollout::point_of_no_return::{
     Cause, PointOfNoReturn, cluster_rollback_refusal, irreversible_step, point_of_no_return,
 };
@@ -241,12 +242,28 @@ impl Preview {
                 let _ = writeln!(text, "  {fate}: {}", listed(names));
             }
         }
+        for loss in self.losses_despite_abort() {
+            let _ =
+                writeln!(text, "{} {loss}. This cannot be undone.", paint.paint(Tone::Notice, "Warning:"));
+        }
         for left in &self.rollout.left_behind {
             let _ = writeln!(text, "{} {left}", paint.paint(Tone::Notice, "Unfinished:"));
         }
         let warning = paint.paint(Tone::Notice, "An abort is final.");
         let _ = writeln!(text, "{warning} After the abort, this rollout cannot be resumed or rolled back.");
         text
+    }
+
+    /// What the nodes with a lease still remove from the cluster, because an abort ends no lease.
+    fn losses_despite_abort(&self) -> impl Iterator<Item = String> {
+        let nodes = self.plan.nodes.iter().zip(&self.rollout.nodes);
+        let working = nodes.filter(|(_, now)| now.phase == NodePhase::Leased && !now.rolls_back);
+        working.filter_map(|(planned, _)| match planned.part() {
+            Part::Leave => Some(format!("{} will still be drained and reset", planned.name)),
+            Part::End => listed_if_any(removed_by(planned))
+                .map(|nodes| format!("{} will still remove {nodes} from the cluster", planned.name)),
+            Part::Raise | Part::Join | Part::Empty | Part::UpgradeEtcd => None,
+        })
     }
 
     /// If a rollback of the whole cluster was already impossible when the rollout started, returns
@@ -288,7 +305,7 @@ fn numbered(nodes: &[&PlannedNode]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use liftlock_core::plan::sequence::under_lease;
+    use liftlock_core::plan::sequence::{end_memberships, leave, under_lease};
     use liftlock_proto::plan::{Policy, Role};
     use liftlock_testing::{plan, planned};
 
@@ -393,6 +410,30 @@ mod tests {
         let text = rolled_back.abort_text(Paint::OFF);
         let expected = "Nodes that will not be upgraded: w1, w2\n  Nodes that stay as they are: cp1\n";
         assert!(text.contains(expected), "{text}");
+    }
+
+    #[test]
+    fn preview_of_abort_says_that_a_leased_old_node_is_still_removed() {
+        use NodePhase::{Leased, Prepared, Raised};
+        let replacing_w1 = |phases| {
+            let mut preview = preview(RolloutPhase::Aborting, phases);
+            preview.plan.nodes[0].steps = end_memberships(&["w1".parse().unwrap()], Role::Worker, true);
+            preview.plan.nodes[1].steps = leave(Role::Worker, &Policy::default());
+            preview
+        };
+        let mut leaving = replacing_w1([Prepared, Leased, Raised]);
+        let text = leaving.abort_text(Paint::OFF);
+        assert!(
+            text.contains("Warning: w1 will still be drained and reset. This cannot be undone.\n"),
+            "{text}"
+        );
+        let text = replacing_w1([Leased, Raised, Raised]).abort_text(Paint::OFF);
+        assert!(text.contains("Warning: cp1 will still remove w1 from the cluster."), "{text}");
+
+        leaving.rollout.nodes[1].rolls_back = true;
+        for harmless in [leaving, replacing_w1([Prepared, Prepared, Leased])] {
+            assert!(!harmless.abort_text(Paint::OFF).contains("Warning"));
+        }
     }
 
     #[test]
