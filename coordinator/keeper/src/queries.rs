@@ -313,7 +313,7 @@ impl State {
         } else {
             0
         };
-        let left_behind = rollout.left_behind(self.facts.certificates());
+        let left_behind = rollout.left_behind(self.facts.certificates(), || self.facts.report());
         let mut accepted = rollout.accepted_orders();
         accepted.abort |= newest && self.rollback_is_stuck(now_ms);
         let accepted_orders = Some(messages::accepted_orders(accepted));

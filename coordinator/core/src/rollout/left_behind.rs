@@ -3,11 +3,12 @@
 
 use liftlock_proto::argv;
 use liftlock_proto::name::NodeName;
-use liftlock_proto::plan::{PlanKind, PlannedNode, Purpose, Role};
+use liftlock_proto::plan::{PlanKind, PlannedNode, Purpose};
 use liftlock_proto::step::Step;
 use liftlock_proto::strategy::Part;
 use liftlock_proto::workload::EXCLUDE_FROM_LOAD_BALANCERS;
 
+use crate::cluster::{ClusterReport, EtcdMember};
 use crate::etcdctl::etcdctl;
 use crate::lists::listed_if_any;
 use crate::plan::membership::removed_by;
@@ -26,11 +27,18 @@ impl Rollout {
     /// Describes everything that an abort left incomplete, and how to repair it. The list is empty
     /// if no operator aborted the rollout. Nodes that still hold a lease are not included.
     /// `certificates` is the folder with the certificates of the control planes.
-    pub fn left_behind(&self, certificates: &str) -> Vec<String> {
+    /// `report` is called only after an abort, because a large cluster's report is costly to build.
+    pub fn left_behind<'a>(
+        &self,
+        certificates: &str,
+        report: impl FnOnce() -> &'a ClusterReport,
+    ) -> Vec<String> {
         if self.intent != Intent::Abort || self.is_raised() {
             return Vec::new();
         }
+        let report = report();
         let of_node = |(planned, state): (&PlannedNode, &NodeState)| match planned.part() {
+            Part::Join if state.is_raised() => self.extra_control_plane(planned, report, certificates),
             Part::Join => self.half_joined(planned, state, certificates),
             Part::Leave => self.half_left(planned, state, certificates),
             Part::UpgradeEtcd => self.half_upgraded_etcd(planned, state),
@@ -107,46 +115,55 @@ impl Rollout {
         }
     }
 
-    /// Describes the work that an abort leaves unfinished on a joining machine. There are two
-    /// cases:
-    /// - The machine may have joined only partly.
-    /// - The machine has joined as a control plane, and the old node stays.
+    /// Describes a machine that may have joined only partly.
     fn half_joined(&self, planned: &PlannedNode, state: &NodeState, certificates: &str) -> Option<String> {
         let PlannedNode { name, role, .. } = planned;
-        let joined = state.is_raised();
-        if !joined && !may_have_started_join(planned, state) {
-            return None;
-        }
-        let of_etcd = role.is_control_plane();
-        let leave = format!(
-            "Hint: To remove {name} from the cluster, first run {}",
-            self.leave(name, *role, certificates)
-        );
-        match (joined, of_etcd) {
-            // A worker that has joined completely needs no repair, because an additional worker
-            // does no harm.
-            (true, false) => None,
-            (true, true) if !self.old_control_plane_stays(name) => None,
-            (true, true) => Some(format!(
-                "{name} has joined the cluster, but the rollout has not removed the node that it replaces. \
-                 Note: The extra etcd member may increase the quorum size. If you have removed the old \
-                 node yourself, keep {name}. {leave}"
-            )),
-            (false, true) => Some(format!(
-                "{name} may have joined the cluster only partly. Note: It may have left an unhealthy etcd \
-                 member, which puts the quorum at risk. {leave}"
-            )),
-            (false, false) => Some(format!("{name} may have joined the cluster only partly. {leave}")),
-        }
+        let risk = if role.is_control_plane() {
+            " Note: It may have left an unhealthy etcd member, which puts the quorum at risk."
+        } else {
+            ""
+        };
+        let leave = self.leave(&format!("To remove {name} from the cluster"), planned, certificates);
+        may_have_started_join(planned, state)
+            .then(|| format!("{name} may have joined the cluster only partly.{risk} {leave}"))
     }
 
-    /// Whether the control plane that `new` replaces is whole, and no lease can still reset it.
-    /// Otherwise `new` is no extra member: an operator who removed it too would lose both.
-    fn old_control_plane_stays(&self, new: &NodeName) -> bool {
+    /// Describes a control plane that has joined while the old one stays. An additional worker does
+    /// no harm. The text has the commands for only one of the two, because etcd must not lose both.
+    fn extra_control_plane(
+        &self,
+        new: &PlannedNode,
+        report: &ClusterReport,
+        certificates: &str,
+    ) -> Option<String> {
+        let old = self.staying_control_plane(&new.name).filter(|_| new.role.is_control_plane())?;
+        let (name, replaced) = (&new.name, &old.name);
+        let remove = |node: &PlannedNode| {
+            self.leave(&format!("To remove {} from the cluster", node.name), node, certificates)
+        };
+        let advice = if is_down(replaced, report) {
+            format!("{replaced} is down or was removed by hand, so keep {name}. {}", remove(old))
+        } else if is_down(name, report) {
+            format!("{name} is down or was removed by hand, so keep {replaced}. {}", remove(new))
+        } else {
+            format!(
+                "The extra etcd member may increase the quorum size, so remove one of the two, but never \
+                 both. {}. Hint: To keep {name}, do this for {replaced} instead, after `kubectl drain \
+                 {replaced} --ignore-daemonsets`",
+                remove(new)
+            )
+        };
+        Some(format!(
+            "{name} has joined the cluster, but the rollout has not removed {replaced}. Note: {advice}"
+        ))
+    }
+
+    /// The control plane that `new` replaces, if the rollout has left it whole and no lease can
+    /// still reset it.
+    fn staying_control_plane(&self, new: &NodeName) -> Option<&PlannedNode> {
         let mut later = self.nodes().skip_while(|(planned, _)| planned.name != *new);
-        later.find(|(old, _)| old.part() == Part::Leave && old.role.is_control_plane()).is_some_and(
-            |(old, state)| !state.is_raised() && state.lease().is_none() && !has_started_reset(old, state),
-        )
+        let (old, state) = later.find(|(old, _)| old.part() == Part::Leave && old.role.is_control_plane())?;
+        (!state.is_raised() && state.lease().is_none() && !has_started_reset(old, state)).then_some(old)
     }
 
     /// Describes an incomplete upgrade of etcd on a control plane. In this state, kubeadm-config
@@ -166,14 +183,14 @@ impl Rollout {
     /// Describes the unfinished work on a node that was leaving the cluster when the rollout was
     /// aborted.
     fn half_left(&self, planned: &PlannedNode, state: &NodeState, certificates: &str) -> Option<String> {
-        let PlannedNode { name, role, .. } = planned;
+        let PlannedNode { name, .. } = planned;
         if state.is_raised() || !state.may_be_changed() || state.lease().is_some() {
             return None;
         }
         if has_started_reset(planned, state) {
             return Some(format!(
-                "{name} was only partly removed from the cluster. Hint: To finish its removal, first run {}",
-                self.leave(name, *role, certificates)
+                "{name} was only partly removed from the cluster. {}",
+                self.leave("To finish its removal", planned, certificates)
             ));
         }
         Some(format!(
@@ -210,19 +227,20 @@ impl Rollout {
         ))
     }
 
-    /// The commands that remove a node from the cluster.
-    fn leave(&self, name: &NodeName, role: Role, certificates: &str) -> String {
-        let reset = argv::kubeadm_reset(role).join(" ");
-        let commands = format!("`{reset}` on {name}. Then run `kubectl delete node {name}`");
-        if role.is_control_plane() {
-            format!(
-                "{commands}. Note: The reset deletes this etcd member's data, so run it only while all \
-                 other members are healthy. {}",
-                self.remove_members(&[name], certificates)
-            )
-        } else {
-            commands
+    /// A hint with the commands that remove a node from the cluster. It starts with `purpose`.
+    fn leave(&self, purpose: &str, planned: &PlannedNode, certificates: &str) -> String {
+        let PlannedNode { name, role, .. } = planned;
+        let reset = argv::kubeadm_reset(*role).join(" ");
+        let hint =
+            format!("Hint: {purpose}, first run `{reset}` on {name}. Then run `kubectl delete node {name}`");
+        if !role.is_control_plane() {
+            return hint;
         }
+        format!(
+            "Note: A reset deletes the data of that node's etcd member, so run it only while all other \
+             members are healthy. {hint}. {}",
+            self.remove_members(&[name], certificates)
+        )
     }
 
     /// A hint that says how to remove the etcd members of the nodes `names`. An etcd member has the
@@ -248,6 +266,15 @@ fn uncordon(names: &str) -> String {
     )
 }
 
+/// Whether the report shows that a control plane does not serve. False if it shows nothing.
+fn is_down(name: &NodeName, report: &ClusterReport) -> bool {
+    let etcd = report.cluster.as_ref().and_then(|cluster| cluster.findings.etcd.as_ref().ok());
+    let answers = |member: &EtcdMember| member.name == name.as_str() && !member.version.is_empty();
+    etcd.is_some_and(|etcd| !etcd.members.iter().any(answers))
+        || report.object(name).is_some_and(|object| !object.ready)
+        || report.agent(name).is_some_and(|agent| agent.not_joined)
+}
+
 /// Whether a new machine may have started `kubeadm join`. Always true during a rollback, because
 /// the coordinator then no longer knows how far the join had come.
 fn may_have_started_join(planned: &PlannedNode, state: &NodeState) -> bool {
@@ -268,13 +295,20 @@ fn has_started_reset(planned: &PlannedNode, state: &NodeState) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use liftlock_proto::plan::Policy;
+    use liftlock_proto::plan::{Policy, Role};
 
     use super::*;
     use crate::etcdctl::CERTIFICATES;
-    use crate::fixtures::{after, granted, lease, name, plan, planned, version};
+    use crate::fixtures::{after, cluster_at, granted, lease, name, plan, planned, version};
     use crate::plan::sequence::{end_memberships, join, leave, under_lease};
     use crate::rollout::{Event, Progress, Timings};
+
+    impl Rollout {
+        fn unfinished(&self) -> Vec<String> {
+            let report = ClusterReport::default();
+            self.left_behind(CERTIFICATES, || &report)
+        }
+    }
 
     fn raised() -> NodeState {
         NodeState::Raised { lease: lease(7), ended_at_ms: 1, timings: Timings::default() }
@@ -311,7 +345,7 @@ mod tests {
     }
 
     fn assert_one_message_with(rollout: &Rollout, parts: &[&str]) {
-        let left = rollout.left_behind(CERTIFICATES);
+        let left = rollout.unfinished();
         assert_eq!(left.len(), 1, "{left:?}");
         for part in parts {
             assert!(left[0].contains(part), "{part}: {}", left[0]);
@@ -325,7 +359,8 @@ mod tests {
         let prepared = || NodeState::Prepared;
         let failed = replaces_cp2(failed_at(&joins, "kubeadm-join"), prepared(), prepared());
         let command = format!("To run etcdctl, use `{}`", etcdctl("cp1", CERTIFICATES));
-        assert!(failed.left_behind("/srv/pki")[0].contains("--cacert=/srv/pki/etcd/ca.crt"));
+        let report = ClusterReport::default();
+        assert!(failed.left_behind("/srv/pki", || &report)[0].contains("--cacert=/srv/pki/etcd/ca.crt"));
         assert_one_message_with(
             &failed,
             &[
@@ -339,10 +374,10 @@ mod tests {
         );
         assert_one_message_with(
             &replaces_cp2(raised(), prepared(), prepared()),
-            &["The extra etcd member", "removed the old node yourself, keep cp4"],
+            &["The extra etcd member", "To keep cp4, do this for cp2 instead"],
         );
         let before = replaces_cp2(failed_at(&joins, "install-kubeadm"), prepared(), prepared());
-        assert_eq!(before.left_behind(CERTIFICATES), [] as [&str; 0], "it has not started to join");
+        assert_eq!(before.unfinished(), [] as [&str; 0], "it has not started to join");
     }
 
     // Invariant: BACK-3
@@ -357,7 +392,7 @@ mod tests {
                 "`kubectl delete node cp2`",
             ],
         );
-        assert_eq!(replaces_cp2(raised(), raised(), raised()).left_behind(CERTIFICATES), [] as [&str; 0]);
+        assert_eq!(replaces_cp2(raised(), raised(), raised()).unfinished(), [] as [&str; 0]);
     }
 
     // Invariant: BACK-3
@@ -369,14 +404,38 @@ mod tests {
             &with(failed_at(&leaves, "kubeadm-reset")),
             &["cp2 was only partly removed", "--force` on cp2", "only while all other members are healthy"],
         );
-        let drained = with(failed_at(&leaves, "drain")).left_behind(CERTIFICATES).join("\n");
+        let drained = with(failed_at(&leaves, "drain")).unfinished().join("\n");
         assert!(drained.contains("--force` on cp4") && !drained.contains("--force` on cp2"), "{drained}");
 
         // An abort lets a lease run to its end, which is the reset.
         let mut leaving = with(NodeState::Prepared);
         leaving.intent = Intent::Run;
         let leaving = after(&leaving, &[granted("cp2", 8), Event::Aborted { at_ms: 9 }]);
-        assert_eq!(leaving.left_behind(CERTIFICATES), [] as [&str; 0]);
+        assert_eq!(leaving.unfinished(), [] as [&str; 0]);
+    }
+
+    // Invariant: BACK-3
+    #[test]
+    fn status_keeps_the_control_plane_that_still_serves_after_an_abort() {
+        let rollout = replaces_cp2(raised(), NodeState::Prepared, NodeState::Prepared);
+        let after_change = |change: fn(&mut ClusterReport)| {
+            let mut report = cluster_at(31);
+            change(&mut report);
+            rollout.left_behind(CERTIFICATES, || &report).join("\n")
+        };
+        let without_new = after_change(|_| ());
+        assert!(without_new.contains("so keep cp2") && !without_new.contains("instead"), "{without_new}");
+        let (warning, reset) = (without_new.find("members are healthy"), without_new.find("--force` on cp4"));
+        assert!(warning.unwrap() < reset.unwrap(), "{without_new}");
+        for down in [
+            after_change(|report| report.object_mut("cp2").ready = false),
+            after_change(|report| report.agent_mut("cp2").not_joined = true),
+            after_change(|report| report.etcd_mut().members[1].version.clear()),
+            after_change(|report| drop(report.etcd_mut().members.remove(1))),
+        ] {
+            assert!(down.contains("so keep cp4") && down.contains("--force` on cp2"), "{down}");
+            assert!(!down.contains("on cp4") && !down.contains("delete node cp4"), "{down}");
+        }
     }
 
     // Invariant: BACK-3
@@ -396,7 +455,7 @@ mod tests {
             assert_one_message_with(&with(failed), &[advice]);
         }
         let back = NodeState::RolledBack { lease: lease(8), ended_at_ms: 1, timings: Timings::default() };
-        assert_eq!(with(back).left_behind(CERTIFICATES), [] as [&str; 0]);
+        assert_eq!(with(back).unfinished(), [] as [&str; 0]);
     }
 
     // Invariant: BACK-3
@@ -438,7 +497,7 @@ mod tests {
             ],
         );
         rollout.intent = Intent::Run;
-        assert_eq!(rollout.left_behind(CERTIFICATES), [] as [&str; 0], "the rollout rolls it back");
+        assert_eq!(rollout.unfinished(), [] as [&str; 0], "the rollout rolls it back");
         let failed = aborted(vec![("w1", Role::Worker, steps(), failed_at(&steps(), "drain"))]);
         assert_one_message_with(
             &failed,
@@ -452,6 +511,6 @@ mod tests {
             &["w1, w2 were only partly upgraded. They may be", "`kubectl uncordon w1 w2`"],
         );
         let untouched = aborted(vec![("w1", Role::Worker, steps(), NodeState::Prepared)]);
-        assert_eq!(untouched.left_behind(CERTIFICATES), [] as [&str; 0]);
+        assert_eq!(untouched.unfinished(), [] as [&str; 0]);
     }
 }
