@@ -3,13 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use liftlock_proto::name::NodeName;
-use liftlock_proto::plan::PlannedNode;
+use liftlock_proto::plan::{Plan, PlannedNode};
 use liftlock_proto::step::Step;
+use liftlock_proto::strategy::Part;
 use liftlock_proto::v1::NodeLimit;
 
 use crate::cluster::{ClusterReport, DISK_SPACE};
 use crate::lists::listed;
 use crate::plan::external_etcd;
+use crate::plan::membership::removed_by;
 use crate::plan::path::Path;
 use crate::plan::situation::Situation;
 
@@ -27,7 +29,23 @@ pub fn notes(path: &Path, report: &ClusterReport) -> Vec<String> {
         }
     }
     let of_nodes = concerned.into_iter().map(|(note, nodes)| note.replace(NODES, &listed(nodes)));
-    of_external_etcd(path, &situation).into_iter().chain(of_nodes).collect()
+    let of_etcd = of_external_etcd(path, &situation).into_iter().chain(even_etcd(&path.first, report));
+    of_etcd.chain(of_nodes).collect()
+}
+
+/// A replacement adds a member to etcd if the old node's member has been removed before.
+fn even_etcd(plan: &Plan, report: &ClusterReport) -> Option<String> {
+    let members = &report.cluster.as_ref()?.findings.etcd.as_ref().ok()?.members;
+    let joins = plan.nodes.iter().any(|node| node.part() == Part::Join && node.role.is_control_plane());
+    let mut removed = plan.nodes.iter().flat_map(removed_by);
+    let grows = joins && !removed.any(|old| members.iter().any(|member| member.name == old.as_str()));
+    let (now, then) = (members.len(), members.len() + 1);
+    (grows && then.is_multiple_of(2)).then(|| {
+        format!(
+            "etcd grows from {now} to {then} members, because the old node is no member any more. Its quorum \
+             grows too, so etcd survives no more failures than now."
+        )
+    })
 }
 
 fn reboots(node: &PlannedNode) -> bool {

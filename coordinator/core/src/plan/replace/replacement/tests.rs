@@ -1,7 +1,7 @@
 use liftlock_proto::plan::PlanKind;
 
 use super::*;
-use crate::cluster::{DISK_SPACE, Obstacle};
+use crate::cluster::{DISK_SPACE, EtcdMember, Obstacle};
 use crate::fixtures::{cluster_at, name, owned, version};
 use crate::plan::catalogue::OPEN;
 use crate::plan::limits;
@@ -73,6 +73,18 @@ fn full_disk_of_the_old_node_is_named_but_does_not_prevent_its_replacement() {
     };
     assert!(notes("cp3").starts_with("Disk space is short on cp3."), "{}", notes("cp3"));
     assert_eq!(notes("w1"), "");
+}
+
+#[test]
+fn plan_says_if_a_replacement_gives_etcd_an_even_number_of_members() {
+    let mut report = report();
+    let first = planned(&report, &policy("cp3", &[])).unwrap();
+    let path = Path { first, onward: Vec::new() };
+    assert_eq!(limits::notes(&path, &report), [] as [&str; 0]);
+    let member = report.etcd_mut().members.pop().unwrap();
+    assert_eq!(limits::notes(&path, &report), [] as [&str; 0], "etcd gets its third member back");
+    report.etcd_mut().members.push(EtcdMember { name: "n2".to_owned(), ..member });
+    assert!(limits::notes(&path, &report)[0].starts_with("etcd grows from 3 to 4 members"));
 }
 
 // Invariant: REPLACE-1
