@@ -271,7 +271,9 @@ pub enum TransitionError {
         why: String,
     },
     /// The rollout has ended and accepts no more events.
-    #[error("the rollout of plan {plan} has ended. Hint: Start another with `liftlock apply`")]
+    #[error(
+        "the rollout of plan {plan} has ended. Hint: `liftlock status` shows how it ended, and how to continue"
+    )]
     Final {
         /// The plan's ID.
         plan: String,

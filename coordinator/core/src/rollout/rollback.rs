@@ -41,6 +41,19 @@ impl Rollout {
                     "the maintenance is complete, and only an active rollout can be rolled back".to_owned(),
                 );
             }
+            Phase::Raised if let PlanKind::Undo { from } = self.plan.policy.kind => {
+                return refused(format!(
+                    "the undo is complete, and only an active rollout can be rolled back. Hint: To upgrade \
+                     again, run `liftlock apply {from}`"
+                ));
+            }
+            Phase::Raised if matches!(self.plan.policy.kind, PlanKind::Replacement(_)) => {
+                return refused(
+                    "the replacement is complete, and only an active rollout can be rolled back. Hint: To \
+                     bring the old machine back, enrol it again and use `liftlock replace`"
+                        .to_owned(),
+                );
+            }
             Phase::Raised => {
                 let earlier_data = if is_for_external_etcd(&self.plan) {
                     ""

@@ -76,6 +76,11 @@ fn refused_rollback_of_a_finished_stop_names_the_way_back() {
     let refused = undo.after(&rollback("cp3")).unwrap_err().to_string();
     assert!(refused.contains(&format!("then `liftlock apply {}`", version(33))), "{refused}");
     assert!(!refused.contains("already runs"), "{refused}");
+
+    undo.path = PathProgress::first(&[]);
+    let refused = undo.after(&rollback("cp3")).unwrap_err().to_string();
+    assert!(refused.ends_with(&format!("run `liftlock apply {}`", version(33))), "{refused}");
+    assert!(refused.contains("the undo is complete") && !refused.contains("etcd restore"), "{refused}");
 }
 
 #[test]
