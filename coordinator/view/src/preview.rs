@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 
 use liftlock_core::lists::{EXAMPLES, LONGEST_LIST, listed, listed_if_any};
 use liftlock_core::plan::membership::removed_by;
+use liftlock_core::plan::undo::Stage;
 use liftlock_core::rollout::point_of_no_return::{
     Cause, PointOfNoReturn, cluster_rollback_refusal, irreversible_step, point_of_no_return,
 };
@@ -201,6 +202,12 @@ impl Preview {
             text.push_str("Then the rollout halts until you decide how to continue.\n");
         } else if matches!(self.plan.policy.kind, PlanKind::Undo { .. } | PlanKind::Maintenance(_)) {
             text.push_str("This ends the rollout.\n");
+            if self.rollout.undo > Some(Stage::Kubelets) {
+                let _ = writeln!(
+                    text,
+                    "The undo's earlier stops are not rolled back, so the kubelets stay at {from}."
+                );
+            }
         } else if self.rollout.membership.is_none() {
             let end =
                 paint.paint(Tone::Notice, "This undoes all changes of the rollout, and ends the rollout.");
@@ -228,7 +235,10 @@ impl Preview {
         let mut text = format!("{}\n", paint.paint(Tone::Strong, &heading));
         let is_old =
             |phase| matches!(phase, NodePhase::Pending | NodePhase::Prepared | NodePhase::RolledBack);
-        let left_out = format!("Nodes that will not be {}", self.plan.policy.kind.done_as());
+        let left_out = match self.rollout.membership {
+            Some(_) => "Nodes whose steps are left out".to_owned(),
+            None => format!("Nodes that will not be {}", self.plan.policy.kind.done_as()),
+        };
         for (fate, nodes) in [
             ("Nodes that finish their steps first", self.in_phase(|phase| phase == NodePhase::Leased)),
             (left_out.as_str(), self.in_phase(is_old)),
@@ -364,6 +374,21 @@ mod tests {
         assert!(all.contains("and ends the rollout"), "{all}");
         let blocked = preview(RolloutPhase::Running, [Raised, Raised, ToRollBack]).continuation(Paint::OFF);
         assert!(blocked.starts_with("Rolls back 1 node, ") && blocked.contains("halts until"), "{blocked}");
+    }
+
+    #[test]
+    fn rollback_of_a_later_stop_of_an_undo_says_that_the_kubelets_stay() {
+        let mut undo = preview(RolloutPhase::RollingBack, [NodePhase::ToRollBack; 3]);
+        undo.plan.policy.kind = PlanKind::Undo { from: undo.plan.from_version };
+        for (stage, stay) in [(Stage::Kubelets, false), (Stage::ControlPlanes, true)] {
+            undo.rollout.undo = Some(stage);
+            let text = undo.rollback(Paint::OFF);
+            assert_eq!(
+                text.contains(&format!("the kubelets stay at {}", undo.plan.to_version)),
+                stay,
+                "{text}"
+            );
+        }
     }
 
     /// The preview of `resume` shows which nodes are next, and the point after which no rollback is
