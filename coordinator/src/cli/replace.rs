@@ -28,7 +28,7 @@ pub struct ReplaceArgs {
     with: NodeName,
     #[command(flatten)]
     start: StartArgs,
-    /// Replace the node even if these gates are closed. Possible gates: api-outage,
+    /// Replace the node even if these gates are closed. The usual ones: api-outage,
     /// drain-only-node, drain-will-halt, node-is-gone, runs-coordinator, alerts-firing, kured-lock,
     /// storage-degraded, workloads-worse. Accept node-is-gone only if the node OLD is switched off
     /// permanently. This option can be repeated.
