@@ -610,6 +610,13 @@ impl<'a> Simulation<'a> {
             v1::RolloutPhase::Halted if !leased && self.site.all_is_well() => {
                 self.has_settled() && self.decide(&rollout)
             }
+            // A coordinator that was restored during an undo may try to roll back what cannot be
+            // rolled back any more. It then waits, and tells the operator to abort.
+            v1::RolloutPhase::RollingBack
+                if !leased && self.site.all_is_well() && rollout.reason.contains("has already gone back") =>
+            {
+                self.order(&Verb::Abort)
+            }
             v1::RolloutPhase::Running if self.site.all_is_well() => self.accept_pods_without_room(&rollout),
             _ => false,
         }

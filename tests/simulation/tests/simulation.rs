@@ -66,9 +66,12 @@ fn rollout_recovers_automatically_from_a_crash_at_any_point() {
 /// - `67_625`: A node's clock jumped during its lease, and no window was long enough for the next one.
 /// - `75_226`: A restored coordinator rolled back the kubelets of an undo that had already lowered an
 ///   API server.
-const LESSONS: [u64; 26] = [
+/// - `26_127`, `32_930`: Such a rollback waited and asked for an abort, which the simulated operator
+///   never ordered.
+const LESSONS: [u64; 28] = [
     7_009_532, 19_330, 36_574, 2_432, 435, 566, 3_152, 3_106, 2_254, 2_659, 2_770, 3_592, 4_448, 5_146,
-    6_180, 6_220, 6_344, 14_408, 16_058, 15_372, 22_871, 37_387, 39_571, 59_892, 67_625, 75_226,
+    6_180, 6_220, 6_344, 14_408, 16_058, 15_372, 22_871, 37_387, 39_571, 59_892, 67_625, 75_226, 26_127,
+    32_930,
 ];
 
 #[test]
