@@ -33,6 +33,17 @@ result_in() {
 
 has_passed() { [ "$(result_in "$RESULTS/$1.json" "$1" | jq .ok)" = true ]; } # NAME
 
+# is_emulated NAME[+NAME...]: QEMU would emulate the processor of a node. Other work on the host
+# starves such a node, and its clients then lose requests that no real node would lose.
+is_emulated() {
+  local name
+  ! has_kvm || return 1
+  for name in ${1//+/ }; do
+    ! grep --quiet '^VMS=' "$HERE/scenarios/$name.sh" || return 0
+  done
+  return 1
+}
+
 # in_lane [OPTION...] NAME: runs one scenario on the cluster of $LANE, one of the parallel jobs
 in_lane() {
   local name=${*: -1} began=$SECONDS status=0 output logs
@@ -52,10 +63,16 @@ in_lane() {
   fi
 }
 
+# in_lanes COUNT [OPTION...]: runs the scenarios that the input names, COUNT at once
+in_lanes() {
+  xargs --no-run-if-empty --max-args=1 --max-procs="$1" --process-slot-var=LANE \
+    bash -euo pipefail -c 'in_lane "$@"' in_lane "${@:2}" || true
+}
+
 # run_several all|NAME,... [OPTION...]: runs the scenarios that have not passed yet, $JOBS at once,
 # and continues after a failure. Prints the results, and fails unless all scenarios have passed.
 run_several() {
-  local name names left=() summary
+  local name names side_by_side=() alone=() summary
   mapfile -t names < <(scenario_names "$1")
   for name in "${names[@]}"; do scenario_check "$name"; done
   # The lanes cannot run `apt-get update` at the same time.
@@ -66,17 +83,23 @@ run_several() {
   fi
   mkdir -p "$RESULTS"
   for name in "${names[@]}"; do
-    if has_passed "$name"; then say "passed earlier: $name"; else left+=("$name"); fi
+    if has_passed "$name"; then
+      say "passed earlier: $name"
+    elif is_emulated "$name"; then
+      alone+=("$name")
+    else
+      side_by_side+=("$name")
+    fi
   done
-  if ((${#left[@]})); then
+  if ((${#side_by_side[@]} + ${#alone[@]})); then
     prepare
     trap 'engine_stop || true' EXIT
     # A lane must not stop the Docker engine, because the other lanes still use it.
     export ENGINE_STAYS=yes PREFIX CACHE RESULTS
     export LIFTLOCK_CLUSTER_PROGRAMS=$RELEASES LIFTLOCK_CLUSTER_FROM=$FROM LIFTLOCK_CLUSTER_TO=$TO
     export -f in_lane result_in has_passed say
-    printf '%s\n' "${left[@]}" |
-      xargs --max-args=1 --max-procs="$JOBS" --process-slot-var=LANE bash -euo pipefail -c 'in_lane "$@"' in_lane "${@:2}" || true
+    in_lanes "$JOBS" "${@:2}" <<< "${side_by_side[*]}"
+    in_lanes 1 "${@:2}" <<< "${alone[*]}"
   fi
   summary=$(for name in "${names[@]}"; do result_in "$RESULTS/$name.json" "$name"; done |
     jq --slurp --compact-output '{ok: all(.[]; .ok), scenarios: .}')
