@@ -611,9 +611,14 @@ impl<'a> Simulation<'a> {
                 self.has_settled() && self.decide(&rollout)
             }
             // A coordinator that was restored during an undo may try to roll back what cannot be
-            // rolled back any more. It then waits, and tells the operator to abort.
+            // rolled back any more. It then waits, and tells the operator to abort. In any other run
+            // this wait is a fault, so the operator lets the run fail.
             v1::RolloutPhase::RollingBack
-                if !leased && self.site.all_is_well() && rollout.reason.contains("has already gone back") =>
+                if !leased
+                    && self.site.all_is_well()
+                    && self.operator.undoes
+                    && self.schedule.restores_the_coordinator()
+                    && rollout.reason.contains("has already gone back") =>
             {
                 self.order(&Verb::Abort)
             }

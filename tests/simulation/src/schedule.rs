@@ -368,7 +368,12 @@ impl Schedule {
     /// restores the coordinator from an old copy of its store. The restored coordinator may have
     /// forgotten a running rollout, and then cannot make another plan.
     pub fn must_be_applied(&self) -> bool {
-        !self.faults.iter().any(|one| matches!(one, ScheduledFault::CoordinatorRestored { .. }))
+        !self.restores_the_coordinator()
+    }
+
+    /// Returns whether the schedule restores the coordinator from an old copy of its store.
+    pub fn restores_the_coordinator(&self) -> bool {
+        self.faults.iter().any(|one| matches!(one, ScheduledFault::CoordinatorRestored { .. }))
     }
 
     /// Returns a copy of the schedule without the fault at `index`.
