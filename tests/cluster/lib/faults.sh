@@ -10,10 +10,11 @@ kubeadm_upgrade_pid() {
       END { exit !found }'
 }
 
-# kubeadm_upgrades NODE STEP: waits until the step runs `kubeadm upgrade` on the node
+# kubeadm_upgrades NODE STEP: waits until the step runs `kubeadm upgrade` on the node. The step may
+# first restart the node's API server, for which the agent allows five minutes.
 kubeadm_upgrades() {
   reaches "$1" "$2"
-  within 60 "kubeadm upgrade on $1" kubeadm_upgrade_pid "$1"
+  within 300 "kubeadm upgrade on $1" kubeadm_upgrade_pid "$1"
 }
 
 # kill_between_renames NODE COMPONENT: kills the running kubeadm after it has moved the component's
