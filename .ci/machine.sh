@@ -11,18 +11,16 @@ export CI=true
 export CARGO_TERM_COLOR=never
 # Everything is compiled once, so the files for incremental builds would only fill the disk.
 export CARGO_INCREMENTAL=0
-# The built libraries are outside the clone, so that the next clone finds them.
 cache=${XDG_CACHE_HOME:-$HOME/.cache}
-export CARGO_TARGET_DIR=$cache/liftlock-ci
 
 say() { printf '\n== %s (%s s)\n' "$1" "$SECONDS"; }
 
 # Two runs would overwrite each other's programs and clusters. `flock --close` keeps the lock from
 # the Docker engine, which can outlive a killed run.
-mkdir -p "$CARGO_TARGET_DIR" target
+mkdir -p "$cache"
 if [ -z "${LIFTLOCK_CI_LOCKED:-}" ]; then
-    flock --nonblock "$CARGO_TARGET_DIR.lock" true || echo "$0: waiting for another run on this machine" >&2
-    LIFTLOCK_CI_LOCKED=yes exec flock --close "$CARGO_TARGET_DIR.lock" bash ".ci/${0##*/}" "$@"
+    flock --nonblock "$cache/liftlock-ci.lock" true || echo "$0: waiting for another run on this machine" >&2
+    LIFTLOCK_CI_LOCKED=yes exec flock --close "$cache/liftlock-ci.lock" bash ".ci/${0##*/}" "$@"
 fi
 
 # install_for PROGRAM PACKAGE...: installs Debian's packages, unless this machine has the program
@@ -61,9 +59,17 @@ linter() {
     "$folder/bin/$1" "${@:2}"
 }
 
-# forget_own_crates PROFILE: cargo tells an edited file by its time. So without this, it could take
-# the crates of another clone for those of this one.
-forget_own_crates() { cargo clean --quiet --workspace --profile "$1"; }
+# enter_copy: continues in a copy of this clone, which stays for the next run. cargo tells an edited
+# file by its time, and every file of a fresh clone is new. In the copy, only a file whose content
+# has changed gets a new time. So cargo builds just the crates that differ from the last run's.
+enter_copy() {
+    local copy=$cache/liftlock-ci/copy
+    install_for rsync rsync
+    export CARGO_TARGET_DIR=$copy/target
+    mkdir -p "$CARGO_TARGET_DIR"
+    rsync --recursive --links --perms --checksum --delete --one-file-system --exclude=/target ./ "$copy"
+    cd "$copy" || exit
+}
 
 # use_kubernetes VERSION...: makes the cluster tests use the newest releases in this machine's cache.
 # Downloads these versions if the cache has fewer releases.
