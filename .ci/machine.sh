@@ -69,6 +69,8 @@ enter_copy() {
     mkdir -p "$CARGO_TARGET_DIR"
     rsync --recursive --links --perms --checksum --delete --one-file-system --exclude=/target ./ "$copy"
     cd "$copy" || exit
+    # The checks take every package that they find, so none of an earlier run may stay.
+    rm -rf --one-file-system target/{debian,rpm,archives,sbom}
 }
 
 # use_kubernetes VERSION...: makes the cluster tests use the newest releases in this machine's cache.
